@@ -127,3 +127,22 @@ async fn a_stale_write_conflicts_and_changes_nothing() -> Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+/// A controller manager beside a few hundred CustomResourceDefinitions has so many.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_remote_client_has_more_watches_than_a_connection_has_streams() -> Result<()> {
+    let cluster = Cluster::start().agents(0).await?;
+    let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
+    let api: Api<ConfigMap> = Api::default_namespaced(client);
+    let parameters = WatchParams::default().fields("metadata.name=a");
+    let mut watches = Vec::new();
+    for _ in 0..300 {
+        watches.push(api.watch(&parameters, "0").await?.boxed());
+    }
+    api.create(&PostParams::default(), &map("a", "x")).await?;
+    for mut watch in watches {
+        ensure!(matches!(watch.try_next().await?, Some(WatchEvent::Added(_))));
+    }
+    cluster.stop().await;
+    Ok(())
+}

@@ -21,10 +21,12 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::Body;
 use rustls::pki_types::ServerName;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tower::{BoxError, Service};
 
 use crate::api_servers::ApiServers;
+use crate::connections::Connections;
 
 /// A connection on which nothing arrived for so long is asked for a sign of life...
 const PING_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,11 +35,13 @@ const PING_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long a server may take to begin an answer. It ends requests itself after 60 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
+type HttpClient = Client<Bounded<HttpsConnector<HttpConnector>>, Body>;
+
 /// Sends requests to the API servers of one cluster. Clones share connections.
 #[derive(Clone)]
 pub(crate) struct Failover {
     servers: ApiServers,
-    client: Client<Bounded<HttpsConnector<HttpConnector>>, Body>,
+    connections: Arc<Connections<HttpClient>>,
 }
 
 impl Failover {
@@ -61,13 +65,17 @@ impl Failover {
             None => Arc::new(DefaultServerNameResolver::default()),
         };
         let inner = HttpsConnector::new(tcp, tls, false, names);
-        let client = Client::builder(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .pool_timer(TokioTimer::new())
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .http2_keep_alive_timeout(PING_TIMEOUT)
-            .build(Bounded { inner, servers: servers.clone() });
-        Self { servers, client }
+        let connector = Bounded { inner, servers: servers.clone() };
+        // Each of hyper's clients has one HTTP/2 connection to a server.
+        let connections = Connections::new(move || {
+            Client::builder(TokioExecutor::new())
+                .timer(TokioTimer::new())
+                .pool_timer(TokioTimer::new())
+                .http2_keep_alive_interval(PING_INTERVAL)
+                .http2_keep_alive_timeout(PING_TIMEOUT)
+                .build(connector.clone())
+        });
+        Self { servers, connections: Arc::new(connections) }
     }
 
     /// The answer of the first server that gives one.
@@ -84,13 +92,14 @@ impl Failover {
             *request.method_mut() = parts.method.clone();
             *request.uri_mut() = at_server(&parts.uri, server)?;
             *request.headers_mut() = parts.headers.clone();
-            match self.attempt(request, server).await {
+            let (client, stream) = self.connections.stream()?;
+            match attempt(&client, request, server).await {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                    unavailable = Some(Answer::wrap(response, &self.servers, server, false));
+                    unavailable = Some(Answer::wrap(response, stream, &self.servers, server, false));
                 }
                 Ok(response) => {
                     self.servers.answered(server);
-                    return Ok(Answer::wrap(response, &self.servers, server, is_watch));
+                    return Ok(Answer::wrap(response, stream, &self.servers, server, is_watch));
                 }
                 Err(failure) => {
                     self.servers.failed(server);
@@ -102,19 +111,19 @@ impl Failover {
         }
         unavailable.ok_or_else(|| "no API server is known".into())
     }
+}
 
-    async fn attempt(
-        &self,
-        request: Request<Body>,
-        server: &Authority,
-    ) -> Result<Response<Incoming>, Failure> {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, self.client.request(request)).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(Failure { is_unsent: error.is_connect(), error: error.into() }),
-            Err(_) => {
-                let error = format!("{server} did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
-                Err(Failure { is_unsent: false, error: error.into() })
-            }
+async fn attempt(
+    client: &HttpClient,
+    request: Request<Body>,
+    server: &Authority,
+) -> Result<Response<Incoming>, Failure> {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, client.request(request)).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(error)) => Err(Failure { is_unsent: error.is_connect(), error: error.into() }),
+        Err(_) => {
+            let error = format!("{server} did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
+            Err(Failure { is_unsent: false, error: error.into() })
         }
     }
 }
@@ -150,6 +159,8 @@ fn at_server(uri: &Uri, server: &Authority) -> Result<Uri, http::uri::InvalidUri
 /// The body of an answer. That of a watch ends when another server is used.
 pub(crate) struct Answer {
     body: Incoming,
+    /// Its place on its connection.
+    _stream: OwnedSemaphorePermit,
     servers: ApiServers,
     server: Authority,
     term_over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -158,12 +169,19 @@ pub(crate) struct Answer {
 impl Answer {
     fn wrap(
         response: Response<Incoming>,
+        stream: OwnedSemaphorePermit,
         servers: &ApiServers,
         server: &Authority,
         is_watch: bool,
     ) -> Response<Self> {
         let term_over = is_watch.then(|| Box::pin(servers.term(server).cancelled_owned()));
-        response.map(|body| Self { body, servers: servers.clone(), server: server.clone(), term_over })
+        response.map(|body| Self {
+            body,
+            _stream: stream,
+            servers: servers.clone(),
+            server: server.clone(),
+            term_over,
+        })
     }
 }
 

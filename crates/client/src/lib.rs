@@ -13,6 +13,7 @@
 
 mod api_servers;
 pub mod connect;
+mod connections;
 pub mod driver;
 pub mod events;
 mod failover;
