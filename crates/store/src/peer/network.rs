@@ -187,7 +187,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             sent = snapshot::send(&peers, self.target, vote, snapshot, self.inline) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(e) => {
-                    tracing::warn!(member = self.target, error = %e, "a snapshot was not sent");
+                    // A member that is away is tried twenty times a second, for as long as it stays so.
+                    if e.kind() != std::io::ErrorKind::NotConnected {
+                        tracing::warn!(member = self.target, error = %e, "a snapshot was not sent");
+                    }
                     Err(Unreachable::from_string(e).into())
                 }
             },

@@ -61,6 +61,7 @@ impl Head {
 }
 
 /// Sends a snapshot and waits until it is installed; answers with the receiver's vote.
+/// The error is `NotConnected` where the member cannot be reached at all.
 pub(crate) async fn send(
     peers: &Peers,
     member: u64,
@@ -71,7 +72,9 @@ pub(crate) async fn send(
     let Image::View { view, bytes } = snapshot.snapshot else {
         return Err(io::Error::other("a received image is not sent on"));
     };
-    let (mut reading, mut writing) = peers.dial(member, Lane::Snapshot).await?;
+    let dialled = peers.dial(member, Lane::Snapshot).await;
+    let (mut reading, mut writing) =
+        dialled.map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error))?;
     let head = Head { vote, meta: snapshot.meta, bytes };
     writing.send(&Message::new(wire::SNAPSHOT_BEGIN, 0, head.encode())).await?;
     let mut cursor = Cursor::default();
