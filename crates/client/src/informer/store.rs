@@ -18,6 +18,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 use parking_lot::RwLock;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::raw::RawObject;
@@ -53,6 +54,20 @@ pub(super) type Decode = fn(&str) -> Result<Held, serde_json::Error>;
 /// The [`Decode`] of `K`.
 pub(super) fn decode<K: Object>(json: &str) -> Result<Held, serde_json::Error> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
+}
+
+/// An object with a time for each of its conditions. The API takes some without, such as those of a Service; k8s-openapi
+/// does not.
+fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
+    let mut object: Value = serde_json::from_str(json)?;
+    let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
+    for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
+        let time = condition.entry("lastTransitionTime").or_insert(Value::Null);
+        if time.is_null() {
+            *time = "1970-01-01T00:00:00Z".into();
+        }
+    }
+    Ok(object.to_string())
 }
 
 /// What several components read. The compiler lets the crates that depend on this one use the
@@ -160,7 +175,8 @@ impl Store {
             self.state.write().listed.insert(key.clone());
         }
         if !self.knows(&key, &raw.metadata) {
-            let object = (self.decode)(&raw.rest)?;
+            let object =
+                (self.decode)(&raw.rest).or_else(|_| (self.decode)(&with_transition_times(&raw.rest)?))?;
             self.state.write().put(key, object);
         }
         self.observe(revision_of(&raw.metadata));

@@ -1,6 +1,6 @@
 //! Informers against an API that holds objects.
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde_json::json;
 
 use coracle_fake_api::FakeApi;
@@ -43,6 +43,23 @@ async fn an_unreadable_object_hides_no_other() {
     assert_eq!(maps.len(), 1);
     api.put("configmaps", map("a", json!({})));
     tokio::time::timeout(Duration::from_secs(60), has(&maps, 2)).await.unwrap();
+    stop.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_condition_without_a_time_does_not_hide_its_object() {
+    let api = FakeApi::default();
+    let conditions =
+        json!([{"type": "A", "status": "True"}, {"type": "B", "status": "True", "lastTransitionTime": null}]);
+    let status = json!({ "conditions": conditions });
+    api.put(
+        "services",
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a"}, "status": status}),
+    );
+    let stop = CancellationToken::new();
+    let services = Informers::new(api.client("informers"), stop.clone()).get::<Service>();
+    services.synced().await;
+    assert_eq!(services.len(), 1);
     stop.cancel();
 }
 
