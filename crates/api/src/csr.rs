@@ -17,7 +17,9 @@ pub struct Requested {
     pub groups: Vec<String>,
     /// Host names that a server would answer to.
     pub dns_names: Vec<String>,
-    /// Whether there are further names: addresses, mailboxes, URIs.
+    /// Whether it would answer to IP addresses.
+    pub has_addresses: bool,
+    /// Whether there are further names: mailboxes, URIs.
     pub has_other_names: bool,
 }
 
@@ -40,6 +42,7 @@ pub fn requested(encoded: &str) -> Result<Requested, String> {
         for name in &names.general_names {
             match name {
                 GeneralName::DNSName(name) => requested.dns_names.push((*name).to_owned()),
+                GeneralName::IPAddress(_) => requested.has_addresses = true,
                 _ => requested.has_other_names = true,
             }
         }

@@ -3,6 +3,7 @@
 //!
 //! Signers and their rules are those of Kubernetes. One approval is our own: a node may have a
 //! server certificate for its name and nothing else, by which API server and other nodes know it.
+//! One with further names or addresses, as Kubernetes' own kubelet asks for, waits for a person.
 
 use std::sync::Arc;
 
@@ -69,10 +70,11 @@ pub fn right(request: &CertificateSigningRequest) -> Option<&'static str> {
     if is_decided(request) || node_errors(request, &wanted).is_some() {
         return None;
     }
+    let is_named_alone = !wanted.has_addresses && wanted.dns_names == [wanted.user.strip_prefix(NODE)?];
     match request.spec.signer_name.as_str() {
         NODE_CLIENT if is_own => Some("selfnodeclient"),
         NODE_CLIENT => Some("nodeclient"),
-        NODE_SERVER if is_own => Some("selfnodeserver"),
+        NODE_SERVER if is_own && is_named_alone => Some("selfnodeserver"),
         _ => None,
     }
 }
@@ -116,17 +118,21 @@ fn read(request: &CertificateSigningRequest) -> Result<Requested, String> {
 /// What a node's certificate may not be.
 fn node_errors(request: &CertificateSigningRequest, wanted: &Requested) -> Option<String> {
     let is_server = request.spec.signer_name == NODE_SERVER;
-    let Some(name) = wanted.user.strip_prefix(NODE).filter(|name| !name.is_empty()) else {
+    if wanted.user.strip_prefix(NODE).is_none_or(str::is_empty) {
         return Some(format!("subject common name does not begin with {NODE:?}"));
-    };
+    }
     if wanted.groups != [NODES] {
         return Some(format!("subject organization is not {NODES}"));
     }
-    let first = name.split('.').next().unwrap_or_default();
-    if is_server && (wanted.has_other_names || wanted.dns_names != [name] || RESERVED.contains(&first)) {
-        return Some("a node serves under its own name and no other".to_owned());
+    let has_hosts = wanted.has_addresses || !wanted.dns_names.is_empty();
+    let is_reserved = |name: &String| RESERVED.contains(&name.split('.').next().unwrap_or_default());
+    if is_server && (wanted.has_other_names || !has_hosts) {
+        return Some("a DNS or IP subjectAltName is required, and no others are allowed".to_owned());
     }
-    if !is_server && (wanted.has_other_names || !wanted.dns_names.is_empty()) {
+    if is_server && wanted.dns_names.iter().any(is_reserved) {
+        return Some("a node cannot have a name of the API server".to_owned());
+    }
+    if !is_server && (wanted.has_other_names || has_hosts) {
         return Some("DNS, IP, email and URI subjectAltNames are not allowed".to_owned());
     }
     let needed = if is_server { "server auth" } else { "client auth" };
@@ -272,7 +278,9 @@ mod tests {
         let asked = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
         let wanted = Signing { client: false, server: true, lifetime_s: LIFETIME_S };
         assert_eq!(signing(&asked), Ok(Some(wanted)));
-        assert!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone())).is_err());
+        assert!(matches!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone())), Ok(Some(_))));
+        assert!(signing(&request(NODE_SERVER, "ann", PLAIN, approved.clone())).is_err());
+        assert!(signing(&request(NODE_CLIENT, "ann", WIDE, approved.clone())).is_err());
         assert_eq!(signing(&request("example.com/signer", "ann", WIDE, approved)), Ok(None));
         let signed = plan(&snapshot(asked.clone(), Some(Ok("PEM".into()))), at(10));
         let Some(Write::Update { part: WrittenPart::Status, object, .. }) = signed.writes().next() else {
