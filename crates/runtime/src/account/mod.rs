@@ -21,6 +21,7 @@ pub(crate) use requests::Requests;
 pub(crate) struct Account {
     memory: Memory,
     memory_peak_bytes: AtomicU64,
+    oom_kills: AtomicU64,
     cpu: Cpu,
     pod: Arc<Pool>,
     requests: Requests,
@@ -35,6 +36,7 @@ impl Account {
         let account = Self {
             memory: Memory::default(),
             memory_peak_bytes: AtomicU64::new(0),
+            oom_kills: AtomicU64::new(0),
             cpu: Cpu::new(Arc::clone(&pod.cpu)),
             pod,
             requests: Requests::default(),
@@ -66,6 +68,15 @@ impl Account {
 
     pub(crate) fn memory_peak_bytes(&self) -> u64 {
         self.memory_peak_bytes.load(Ordering::Relaxed)
+    }
+
+    /// How many of its programs have ended for want of memory.
+    pub(crate) fn oom_kills(&self) -> u64 {
+        self.oom_kills.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_oom_kill(&self) {
+        self.oom_kills.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn cpu(&self) -> &Cpu {

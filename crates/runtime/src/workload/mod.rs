@@ -272,10 +272,14 @@ impl Workload {
         let mut store = self.store_for(call);
         let result = command.run(&mut store, sockets).await;
         let exit = Exit::of_command(result);
-        if exit.code != 0 && store.data().memory().denied() {
-            return Exit::out_of_memory(self.account().memory_limit());
+        let account = self.account();
+        let was_denied = exit.code != 0 && store.data().memory().denied();
+        if was_denied {
+            account.count_oom_kill();
         }
-        exit
+        // A shell ends with the exit code of its last command.
+        let passes_it_on = exit.code == KILLED && account.oom_kills() > 0;
+        if was_denied || passes_it_on { Exit::out_of_memory(account.memory_limit()) } else { exit }
     }
 }
 

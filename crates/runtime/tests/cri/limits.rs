@@ -22,6 +22,21 @@ async fn too_much_memory_is_oom_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_shell_that_ends_with_its_command_is_oom_killed_too() {
+    let node = Node::start().await;
+    let hog = "dd if=/dev/zero of=/dev/null bs=20M";
+    let survivor = format!("{hog}; cat /sys/fs/cgroup/memory.events; exit 1");
+    for (name, script, expected) in [("ends", hog, (137, "OOMKilled")), ("survives", &survivor, (1, "Error"))]
+    {
+        let pod = node.sandbox(name).await;
+        let status =
+            pod.complete(with_memory_limit(container("toolbox", &["sh", "-c", script]), 15 * MEBIBYTE)).await;
+        assert_eq!((status.exit_code, status.reason.as_str()), expected);
+        assert_eq!(pod.log("toolbox").contains(&"stdout F oom_kill 1".to_owned()), name == "survives");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_limit_below_what_it_begins_with_is_oom_killed_too() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
