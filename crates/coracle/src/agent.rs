@@ -89,6 +89,7 @@ impl Agent {
                     node_ip: config.node_ip,
                     dir: &config.dir,
                     shares_host: config.settings.allow_host_network,
+                    allow_privileged: config.settings.allow_host_path,
                     joined: Some(Joined {
                         identity: &config.identity,
                         ca_pem: &config.ca_pem,
@@ -176,6 +177,8 @@ pub(crate) struct RuntimeConfig<'a> {
     pub(crate) dir: &'a Path,
     /// Whether pods may listen and connect as this machine does.
     pub(crate) shares_host: bool,
+    /// Whether containers may be privileged, as those often say which mount directories of the host.
+    pub(crate) allow_privileged: bool,
     /// Without it pods do not reach those of other nodes, and there are no images of the cluster's registry.
     pub(crate) joined: Option<Joined<'a>>,
 }
@@ -226,7 +229,11 @@ impl RuntimeConfig<'_> {
             let masters = to.servers.clone();
             images.join(client(to)?, move || masters.urls());
         }
-        let runtime = coracle_runtime::Config { socket: self.socket(), state_dir: self.dir.join("runtime") };
+        let runtime = coracle_runtime::Config {
+            socket: self.socket(),
+            state_dir: self.dir.join("runtime"),
+            allow_privileged: self.allow_privileged,
+        };
         let runtime = coracle_runtime::Service::new(runtime, images, fabric.clone())?;
         let services = runtime.services();
         tasks.spawn("runtime", runtime.run(stop.clone()));

@@ -34,6 +34,8 @@ pub const VOLUME_GROUPS: &str = "runtime.coracle.dev/volume-groups";
 pub const NON_ROOT: &str = "runtime.coracle.dev/non-root";
 /// The annotation of a sandbox that holds further names of its pod's, as lines of a hosts file.
 pub const HOST_ALIASES: &str = "network.coracle.dev/host-aliases";
+/// The annotation of a sandbox whose pod has a subdomain: the names of its own address, with blanks between them.
+pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
 /// How the message begins with which a runtime answers UNAVAILABLE while it compiles the program of a container
 /// that it is to create: nothing is wrong, and it wants to be asked again.
 pub const COMPILING: &str = "compiling ";

@@ -7,13 +7,14 @@
 use std::collections::HashMap;
 
 use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{HOST_ALIASES, LASTING_FILES};
+use coracle_cri::{HOST_ALIASES, HOSTNAMES, LASTING_FILES};
+use coracle_plan::kubelet::admission::dotted_sysctl;
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord, Sandbox, quantity, spec_hash};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::config::Config;
-use crate::identity::{PodId, shown_hostname};
+use crate::identity::{PodId, full_hostname, hostname, shown_hostname};
 use crate::resolver::dns_config;
 use crate::{hosts_file, security};
 
@@ -61,6 +62,10 @@ pub(crate) fn sandbox_config(
     if spec.host_aliases.as_ref().is_some_and(|aliases| !aliases.is_empty()) {
         annotations.insert(HOST_ALIASES.to_owned(), hosts_file::aliases(spec));
     }
+    annotations.remove(HOSTNAMES);
+    if let Some(full) = full_hostname(config, id, pod) {
+        annotations.insert(HOSTNAMES.to_owned(), format!("{full} {}", hostname(pod)));
+    }
     let sysctls = spec.security_context.as_ref().and_then(|security| security.sysctls.as_ref());
     cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {
@@ -81,7 +86,11 @@ pub(crate) fn sandbox_config(
                 namespace_options: Some(namespaces(spec)),
                 ..Default::default()
             }),
-            sysctls: sysctls.into_iter().flatten().map(|one| (one.name.clone(), one.value.clone())).collect(),
+            sysctls: sysctls
+                .into_iter()
+                .flatten()
+                .map(|one| (dotted_sysctl(&one.name), one.value.clone()))
+                .collect(),
             ..Default::default()
         }),
         ..Default::default()

@@ -1,7 +1,7 @@
 //! `/etc/hosts`, which the containers of a pod share: the pod's own name and its `hostAliases`.
 //!
-//! Guests look names up in their pod's network, which reads no files: the sandbox tells it of the aliases by
-//! [`coracle_cri::HOST_ALIASES`].
+//! Guests look names up in their pod's network, which reads no files: the sandbox tells it of both by
+//! [`coracle_cri::HOSTNAMES`] and [`coracle_cri::HOST_ALIASES`].
 
 use std::fmt::Write as _;
 use std::fs;

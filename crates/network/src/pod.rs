@@ -30,6 +30,8 @@ pub struct AttachSpec {
     pub pod_uid: String,
     /// The pod's host name.
     pub hostname: String,
+    /// Further names of its own address, such as the host name with its domain.
+    pub other_hostnames: Vec<String>,
     /// How it completes names; `None` for the way of its namespace.
     pub resolver: Option<Resolver>,
     /// What further names mean to the pod, whatever they mean in the cluster.

@@ -33,6 +33,8 @@ pub struct Config {
     pub socket: PathBuf,
     /// Directory of sandboxes' and containers' records; made when absent.
     pub state_dir: PathBuf,
+    /// Accept containers in privileged mode. They get what they mount of the host, as others do, and nothing more.
+    pub allow_privileged: bool,
 }
 
 /// A runtime, ready to serve.
@@ -77,7 +79,7 @@ impl Service {
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
-            node: Node::new(host, images.into(), fabric.clone(), records),
+            node: Node::new(host, images.into(), fabric.clone(), records, config.allow_privileged),
             state_dir: config.state_dir,
             streaming: Streaming::new(stop.clone()),
             shutdown: stop.clone(),

@@ -83,7 +83,8 @@ pub struct KubeconfigArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node")]
 pub struct NodeArgs {
-    /// Let pods mount directories of this machine (hostPath, and persistent volumes that are).
+    /// Let pods mount directories of this machine (hostPath, and persistent volumes that are). Containers may
+    /// say `privileged: true` then, which grants nothing more.
     #[arg(long)]
     pub allow_host_path: bool,
     /// Let pods listen and connect as this machine does (hostNetwork).

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
+use ipnet::IpNet;
 
 use super::DataDirArg;
 
@@ -57,6 +58,12 @@ pub struct RuntimeAlone {
     /// nodes, and there are no images of the cluster's own registry.
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
+    /// Addresses of pods, for use without a kubelet, which tells those of its Node: with crictl, say.
+    #[arg(long, value_name = "CIDR")]
+    pub pod_cidr: Option<IpNet>,
+    /// Accept privileged containers, as a kubelet with this flag sends them for hostPath volumes.
+    #[arg(long)]
+    pub allow_host_path: bool,
     /// Let pods listen and connect as this machine does (hostNetwork).
     #[arg(long)]
     pub allow_host_network: bool,

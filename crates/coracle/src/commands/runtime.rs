@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use coracle_client::{Change, Informers, api_message};
+use coracle_cri::runtime::v1 as cri;
 use coracle_pki::tls;
 use coracle_plan::services::TUNNEL_ADDRESS;
 use k8s_openapi::api::core::v1::Node;
@@ -48,6 +49,7 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         node_ip: arguments.node_ip,
         dir: &node_dir,
         shares_host: arguments.allow_host_network,
+        allow_privileged: arguments.allow_host_path,
         joined: joined.as_ref().map(|(membership, identity)| Joined {
             identity,
             ca_pem: &membership.ca_pem,
@@ -55,7 +57,13 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         }),
     };
     let images = puller(open_images(Some(&dir.path().join("images")))?, dir.path());
-    let (fabric, _) = runtime.start(images, &mut tasks, &stop)?;
+    let (fabric, services) = runtime.start(images, &mut tasks, &stop)?;
+    if let Some(cidr) = arguments.pod_cidr {
+        let network_config = Some(cri::NetworkConfig { pod_cidr: cidr.to_string() });
+        let request =
+            cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
+        services.runtime.update_runtime_config(tonic::Request::new(request)).await.context("--pod-cidr")?;
+    }
     let socket = runtime.socket();
     if let (Some((membership, identity)), Some(address)) = (&joined, fabric.tunnel_address()) {
         let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;

@@ -36,7 +36,8 @@ impl Fabric {
         if bare.eq_ignore_ascii_case("localhost") {
             return Ok(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         }
-        if bare.eq_ignore_ascii_case(&pod.spec.hostname) {
+        let mut own_names = pod.spec.other_hostnames.iter().chain([&pod.spec.hostname]);
+        if own_names.any(|own| own.eq_ignore_ascii_case(bare)) {
             return Ok(vec![pod.ip]);
         }
         let named = pod.spec.aliases.iter().filter(|(alias, _)| alias.eq_ignore_ascii_case(bare));

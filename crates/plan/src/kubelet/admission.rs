@@ -49,7 +49,7 @@ pub fn refusal(
 pub fn forbidden(spec: &PodSpec) -> Option<Eviction> {
     let wanted = spec.security_context.as_ref()?.sysctls.as_ref()?;
     let why = wanted.iter().find_map(|sysctl| {
-        let name = dotted(&sysctl.name);
+        let name = dotted_sysctl(&sysctl.name);
         let shared = match name.split('.').next() {
             Some("kernel") => ("ipc", spec.host_ipc),
             _ => ("net", spec.host_network),
@@ -81,7 +81,8 @@ pub fn root_refusal(pod: &Pod, container: &Container) -> Option<String> {
 }
 
 /// The name of a kernel setting as it is usually written: slashes may stand for its dots, and dots for slashes.
-fn dotted(name: &str) -> String {
+#[must_use]
+pub fn dotted_sysctl(name: &str) -> String {
     if name.find('/').is_none_or(|slash| name.find('.').is_some_and(|dot| dot < slash)) {
         return name.to_owned();
     }

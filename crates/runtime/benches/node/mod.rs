@@ -29,7 +29,11 @@ impl Node {
         samples::register(&images).unwrap();
         let fabric = Fabric::new(FabricConfig::new("bench", "127.0.0.1".parse().unwrap())).unwrap();
         fabric.set_pod_cidr("10.128.0.0/16".parse().unwrap());
-        let config = Config { socket: dir.path().join("sock"), state_dir: dir.path().join("state") };
+        let config = Config {
+            socket: dir.path().join("sock"),
+            state_dir: dir.path().join("state"),
+            allow_privileged: false,
+        };
         let socket = config.socket.clone();
         let service = Service::new(config, images.clone(), fabric.clone()).unwrap();
         let stop = CancellationToken::new();

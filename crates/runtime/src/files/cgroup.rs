@@ -2,11 +2,9 @@
 //! read there how many threads and how much memory they may have. They are written anew whenever somebody looks, so
 //! that they show limits that change while the container runs.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use super::node::Result;
-use super::permissions::Permissions;
-use super::tree::{self, Contents, Tree};
+use super::generated::Generated;
 use crate::account::Account;
 use crate::process::PROCESSES_MAX;
 
@@ -18,27 +16,13 @@ const NO_LIMIT: &str = "max";
 const WEIGHTS: (u64, u64) = (1, 10_000);
 const SHARES: (u64, u64) = (2, 262_144);
 
-/// The files of one container.
-#[derive(Clone)]
-pub(crate) struct Cgroup(Weak<Account>);
-
-impl Cgroup {
-    pub(super) fn new(account: &Arc<Account>) -> Self {
-        Self(Arc::downgrade(account))
-    }
-
-    /// The directory as it is now.
-    pub(super) fn directory(&self) -> Result<Arc<tree::Directory>> {
-        let files = self.0.upgrade().map(|account| files(&account)).unwrap_or_default();
-        let bytes = files.iter().map(|(_, text)| text.len() as u64).sum();
-        let top = Tree::plant(Contents::Memory, bytes, None, Permissions::of_root(0o555));
-        for (name, text) in files {
-            let file = top.create_file(name, None)?;
-            file.open(true, false)?.write(text.as_bytes(), None)?;
-            file.set_mode(0o444)?;
-        }
-        Ok(top)
-    }
+/// The files of the container that has this account.
+pub(super) fn directory(account: &Arc<Account>) -> Generated {
+    let account = Arc::downgrade(account);
+    Generated::new(move || {
+        let files = account.upgrade().map(|account| files(&account)).unwrap_or_default();
+        files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
+    })
 }
 
 fn files(account: &Account) -> Vec<(&'static str, String)> {
@@ -63,6 +47,7 @@ fn files(account: &Account) -> Vec<(&'static str, String)> {
         ),
         ("memory.max", format!("{limit}\n")),
         ("memory.current", format!("{}\n", account.memory_bytes())),
+        ("memory.events", format!("oom_kill {}\n", account.oom_kills())),
         ("memory.peak", format!("{}\n", account.memory_peak_bytes())),
         ("memory.swap.max", "0\n".to_owned()),
         ("pids.max", format!("{}\n", PROCESSES_MAX + 1)),
@@ -85,12 +70,13 @@ fn weight(shares: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::tree;
     use coracle_cri::runtime::v1::LinuxContainerResources;
 
     #[test]
     fn limits_that_change_are_shown() {
         let account = Arc::new(Account::new(0, Arc::default()));
-        let cgroup = Cgroup::new(&account);
+        let cgroup = directory(&account);
         let read = |name: &str| {
             let Ok(Some(tree::Entry::File(file))) = cgroup.directory().unwrap().look_up(name) else {
                 panic!("{name}")

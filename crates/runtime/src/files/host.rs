@@ -19,8 +19,8 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Timesp
 use rustix::io::{Errno, ReadWriteFlags};
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
-use super::cgroup::Cgroup;
 use super::device::Device;
+use super::generated::Generated;
 use super::node::{FileNode, Identity, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::tree::MODE_BITS;
@@ -47,8 +47,8 @@ pub(super) enum Source {
     /// A file in memory.
     Text(Arc<tree::File>),
     Device(Device),
-    /// The limits of the container, and what it uses, as files.
-    Cgroup(Cgroup),
+    /// What the runtime tells by files.
+    Generated(Generated),
     /// A directory of a volume in memory, or of an image, whose files stay while it is held.
     Tree {
         top: Arc<tree::Directory>,
@@ -98,8 +98,8 @@ impl Mount {
             }
             Source::Text(file) => Ok(FileNode::File(node::File::Tree(Arc::clone(file), self.writable))),
             Source::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
-            Source::Cgroup(cgroup) => {
-                Ok(FileNode::Directory(node::Directory::Tree(cgroup.directory()?, false)))
+            Source::Generated(generated) => {
+                Ok(FileNode::Directory(node::Directory::Tree(generated.directory()?, false)))
             }
         }
     }

@@ -21,11 +21,13 @@ mod bucket;
 mod cgroup;
 mod descriptor;
 mod device;
+mod generated;
 mod host;
 mod node;
 mod operations;
 mod path;
 mod permissions;
+pub(crate) mod proc;
 mod quota;
 mod stream;
 #[cfg(test)]
@@ -46,9 +48,9 @@ use wasmtime_wasi::p2::bindings::filesystem::{preopens, types};
 
 use crate::account::Account;
 pub use bucket::Bucket;
-pub(crate) use cgroup::Cgroup;
 use device::Device;
 pub(crate) use device::Standard;
+use generated::Generated;
 pub(crate) use host::stat_without_links;
 use host::{Mount, Source};
 use node::{Directory, FileNode};
@@ -124,7 +126,7 @@ pub(crate) enum What {
     /// A file that is nowhere else, with this content.
     Text(String),
     Device(Device),
-    Cgroup(Cgroup),
+    Generated(Generated),
     /// A directory of an image.
     Image(coracle_images::Root, String),
     /// A directory of a volume in memory.
@@ -214,7 +216,7 @@ impl Root {
         if find(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some()) {
             return Ok(());
         }
-        mount(&root, cgroup::PATH, What::Cgroup(Cgroup::new(account)), false, None)
+        mount(&root, cgroup::PATH, What::Generated(cgroup::directory(account)), false, None)
     }
 
     /// Bytes that the container has written outside of its volumes.
@@ -285,7 +287,7 @@ fn mount(root: &Directory, at: &str, what: What, writable: bool, group: Option<u
             Source::Text(file)
         }
         What::Device(device) => Source::Device(device),
-        What::Cgroup(cgroup) => Source::Cgroup(cgroup),
+        What::Generated(directory) => Source::Generated(directory),
         What::Image(image, path) => {
             let top = Permissions::of_root(0o755);
             let top = Tree::plant(Contents::Memory, 0, Some(image.path()), top);

@@ -10,12 +10,12 @@ use coracle_images::{Image, ImageInfo, ReadError};
 
 use super::{Container, Node, NodeError, Sandbox};
 use crate::dns;
-use crate::files::{Layout, Root};
+use crate::files::{Layout, Root, proc};
 use crate::identity::Identity;
 use crate::image::{self, Start};
 use crate::mounts::{Sources, ephemeral_bytes};
 use crate::program::{Program, ProgramError, Source};
-use crate::spec::{GuestSpec, SpecError};
+use crate::spec::{GuestSpec, SpecError, refuse_host_access};
 
 /// How long a program may be compiled before who creates a container of it is told to ask again. Small ones take no
 /// longer; kubelets create only so many containers at a time.
@@ -46,6 +46,7 @@ impl Node {
         config: ContainerConfig,
         sandbox: &Sandbox,
     ) -> Result<(Prepared, ContainerConfig), NodeError> {
+        refuse_host_access(&config, self.allows_privileged)?;
         let unusable = |error: ReadError| unusable(name, Arc::new(error.into()));
         let found = self.images.image(image).map_err(unusable)?;
         let Start { source, config } = image::start(&found, config)?;
@@ -99,12 +100,15 @@ impl Node {
             mounts.extend(dns::mount(dns, &mounts));
         }
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
+        let writable = !security.is_some_and(|security| security.readonly_rootfs);
+        let sysctls = sandbox.config.linux.as_ref().map(|linux| &linux.sysctls);
+        mounts.extend(proc::mount(&mounts, writable, sysctls));
         let Identity { credentials, image_owner } = Identity::new(config, image);
         let layout = Layout {
             image: image.root.clone(),
             folder: &folder,
             bytes_max: ephemeral_bytes(config)?,
-            writable: !security.is_some_and(|security| security.readonly_rootfs),
+            writable,
             directories: &[&config.working_dir],
             mounts,
             volumes: Arc::clone(&sandbox.volumes),

@@ -44,6 +44,8 @@ pub(crate) struct Node {
     pub(crate) fabric: Fabric,
     pub(crate) records: Records,
     pub(crate) events: Events,
+    /// Whether containers may ask for privileged mode.
+    allows_privileged: bool,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     /// The id of the sandbox that has, or is about to have, a name.
@@ -85,7 +87,13 @@ pub(crate) enum NodeError {
 }
 
 impl Node {
-    pub(crate) fn new(host: Arc<Host>, puller: Puller, fabric: Fabric, records: Records) -> Arc<Self> {
+    pub(crate) fn new(
+        host: Arc<Host>,
+        puller: Puller,
+        fabric: Fabric,
+        records: Records,
+        allows_privileged: bool,
+    ) -> Arc<Self> {
         let node = Arc::new(Self {
             host,
             images: puller.store().clone(),
@@ -93,6 +101,7 @@ impl Node {
             fabric,
             records,
             events: Events::new(),
+            allows_privileged,
             has_pod_cidr: AtomicBool::new(false),
             sandboxes: RwLock::default(),
             names: Mutex::default(),

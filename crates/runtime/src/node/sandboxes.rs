@@ -5,22 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_cri::HOST_ALIASES;
 use coracle_cri::runtime::v1::{
     ContainerEventType, NamespaceMode, NamespaceOption, PodSandboxConfig, Protocol,
 };
+use coracle_cri::{HOST_ALIASES, HOSTNAMES};
 use coracle_network::{AttachSpec, HostPort, PodNet};
 
 use super::{Node, NodeError, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
 use crate::account::Pool;
 use crate::dns;
+use crate::files::proc::SYSCTLS;
 use crate::record::SandboxRecord;
 use crate::spec::SpecError;
-
-/// Kernel parameters that change nothing for guests: each may listen at any port of its pod, and there is
-/// neither shared memory nor a flood of half-open connections.
-const NATURAL_SYSCTLS: [&str; 3] =
-    ["net.ipv4.ip_unprivileged_port_start", "kernel.shm_rmid_forced", "net.ipv4.tcp_syncookies"];
 
 impl Node {
     /// Gives a pod its place in the network.
@@ -90,6 +86,7 @@ impl Node {
             pod_uid: metadata.uid,
             hostname: config.hostname.clone(),
             resolver: config.dns_config.as_ref().map(dns::resolver),
+            other_hostnames: annotation(config, HOSTNAMES).split_whitespace().map(str::to_owned).collect(),
             aliases: aliases(config),
             address,
             host_ports: host_ports(config),
@@ -141,9 +138,14 @@ impl Node {
     }
 }
 
+/// Empty where the sandbox has none.
+fn annotation<'a>(config: &'a PodSandboxConfig, name: &str) -> &'a str {
+    config.annotations.get(name).map_or("", String::as_str)
+}
+
 /// The names that the sandbox's annotation adds, as lines of a hosts file: an address, then names.
 fn aliases(config: &PodSandboxConfig) -> Vec<(String, IpAddr)> {
-    let lines = config.annotations.get(HOST_ALIASES).map(String::as_str).unwrap_or_default().lines();
+    let lines = annotation(config, HOST_ALIASES).lines();
     let mut aliases = Vec::new();
     for line in lines {
         let mut words = line.split_whitespace();
@@ -172,7 +174,7 @@ fn host_ports(config: &PodSandboxConfig) -> Vec<HostPort> {
 /// A guest has no kernel to share with the host. Its network it may have, if the node lets it.
 fn refuse_host_access(config: &PodSandboxConfig) -> Result<(), SpecError> {
     let mut sysctls = config.linux.iter().flat_map(|linux| linux.sysctls.keys());
-    if sysctls.any(|name| !NATURAL_SYSCTLS.contains(&name.as_str())) {
+    if sysctls.any(|name| SYSCTLS.iter().all(|(known, _)| known != name)) {
         return Err(SpecError::Unsupported("a kernel parameter (sysctl)"));
     }
     match namespaces(config) {

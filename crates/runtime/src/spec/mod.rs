@@ -32,6 +32,11 @@ pub(crate) enum SpecError {
     Ports(String),
     #[error("{0} is not available to WebAssembly containers")]
     Unsupported(&'static str),
+    #[error(
+        "privileged mode is not available to WebAssembly containers; a node that was started with --allow-host-path \
+         accepts it, and grants directories of the host"
+    )]
+    Privileged,
     #[error("the capability {0} is one of Linux processes: a WebAssembly container cannot have it")]
     Capability(String),
     #[error("mount path {0:?} is not an absolute path below the root without '..'")]
@@ -76,7 +81,6 @@ impl GuestSpec {
     /// # Errors
     /// See [`SpecError`].
     pub(crate) fn new(config: &ContainerConfig, sandbox: &PodSandboxConfig) -> Result<Self, SpecError> {
-        refuse_host_access(config)?;
         let ports = tcp_ports(config)?;
         let spec = Self {
             args: arguments(config),
@@ -96,11 +100,12 @@ impl GuestSpec {
     }
 }
 
-/// What a sandbox without a kernel of its own cannot give, and must not pretend to.
-fn refuse_host_access(config: &ContainerConfig) -> Result<(), SpecError> {
+/// Refuses what a sandbox without a kernel of its own cannot give, and must not pretend to. Privileged mode adds
+/// nothing to the directories of the host that a container mounts; it passes on a node that `allows_privileged`.
+pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bool) -> Result<(), SpecError> {
     let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
-    if security.is_some_and(|security| security.privileged) {
-        return Err(SpecError::Unsupported("privileged mode"));
+    if !allows_privileged && security.is_some_and(|security| security.privileged) {
+        return Err(SpecError::Privileged);
     }
     let capabilities = security.and_then(|security| security.capabilities.as_ref());
     let added = capabilities.into_iter().flat_map(|capabilities| &capabilities.add_capabilities);
@@ -200,7 +205,7 @@ mod tests {
             let security =
                 LinuxContainerSecurityContext { capabilities: Some(capabilities), ..Default::default() };
             let linux = LinuxContainerConfig { security_context: Some(security), ..Default::default() };
-            refuse_host_access(&ContainerConfig { linux: Some(linux), ..Default::default() })
+            refuse_host_access(&ContainerConfig { linux: Some(linux), ..Default::default() }, true)
         };
         assert_eq!(with("NET_BIND_SERVICE"), Ok(()));
         assert_eq!(with("CAP_NET_BIND_SERVICE"), Ok(()));
@@ -243,6 +248,15 @@ mod tests {
     fn the_host_is_out_of_reach() {
         let mut config = named("app");
         config.devices.push(Default::default());
-        assert_eq!(spec(&config), Err(SpecError::Unsupported("a host device")));
+        assert_eq!(refuse_host_access(&config, true), Err(SpecError::Unsupported("a host device")));
+    }
+
+    #[test]
+    fn privileged_mode_passes_where_the_node_allows_it() {
+        let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
+        let linux = LinuxContainerConfig { security_context: Some(security), ..Default::default() };
+        let config = ContainerConfig { linux: Some(linux), ..Default::default() };
+        assert_eq!(refuse_host_access(&config, false), Err(SpecError::Privileged));
+        assert_eq!(refuse_host_access(&config, true), Ok(()));
     }
 }

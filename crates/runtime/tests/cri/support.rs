@@ -44,7 +44,11 @@ impl Node {
 
     pub(crate) async fn start_in(dir: TempDir, store: Store) -> Self {
         let fabric = Fabric::new(FabricConfig::new("node", "127.0.0.1".parse().unwrap())).unwrap();
-        let config = Config { socket: dir.path().join("runtime.sock"), state_dir: dir.path().join("state") };
+        let config = Config {
+            socket: dir.path().join("runtime.sock"),
+            state_dir: dir.path().join("state"),
+            allow_privileged: false,
+        };
         let socket = config.socket.clone();
         let service = Service::new(config, store.clone(), fabric.clone()).unwrap();
         let services = service.services();

@@ -1,0 +1,34 @@
+//! Directories whose files are written anew whenever somebody looks, as those of Linux's `/proc` and `/sys` are. They
+//! take no memory in between.
+
+use std::sync::Arc;
+
+use super::node::Result;
+use super::permissions::Permissions;
+use super::tree::{self, Contents, Tree};
+
+/// Files by their relative paths, with their contents.
+pub(super) type Texts = Vec<(String, String)>;
+
+/// A read-only directory, and what says its files.
+pub(crate) struct Generated(Box<dyn Fn() -> Texts + Send + Sync>);
+
+impl Generated {
+    pub(super) fn new(texts: impl Fn() -> Texts + Send + Sync + 'static) -> Self {
+        Self(Box::new(texts))
+    }
+
+    /// The directory as it is now.
+    pub(super) fn directory(&self) -> Result<Arc<tree::Directory>> {
+        let texts = (self.0)();
+        let bytes = texts.iter().map(|(_, text)| text.len() as u64).sum();
+        let top = Tree::plant(Contents::Memory, bytes, None, Permissions::of_root(0o555));
+        for (path, text) in texts {
+            let (parent, name) = path.rsplit_once('/').unwrap_or(("", &path));
+            let file = super::below(Arc::clone(&top), parent, true)?.create_file(name, None)?;
+            file.open(true, false)?.write(text.as_bytes(), None)?;
+            file.set_mode(0o444)?;
+        }
+        Ok(top)
+    }
+}
