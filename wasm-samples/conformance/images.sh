@@ -37,11 +37,20 @@ image() { # name, what it runs, layers
     manifests="$manifests${manifests:+,}$(blob "$work/manifest" application/vnd.oci.image.manifest.v1+json "$title")"
 }
 
-web() { # name, directory of pages
-    mkdir -p "$work/web/$2"
-    echo '<h1>This page is served by Coracle.</h1>' > "$work/web/$2/index.html"
-    image "$1" "\"Entrypoint\":[\"/agnhost\",\"test-webserver\",\"--root=$2\"]" "$tools,$server,$(files "$work/web")"
+web() { # name, path of the server, directory of pages
+    mkdir -p "$work/web/$3"
+    echo '<h1>This page is served by Coracle.</h1>' > "$work/web/$3/index.html"
+    image "$1" "\"Entrypoint\":[\"$2\",\"test-webserver\",\"--root=$3\"]" \
+        "$tools,$(module agnhost.wasm "$2"),$(files "$work/web")"
     rm -r "$work/web"
+}
+
+pictures() { # name, picture; a server of the file that names it
+    mkdir -p "$work/pictures/etc"
+    echo "{\"image\": \"$2\"}" > "$work/pictures/data.json"
+    # The test of image volumes knows the image by these words.
+    echo 'PRETTY_NAME="In the place of an image that is built on Alpine Linux"' > "$work/pictures/etc/os-release"
+    image "$1" '"Entrypoint":["/agnhost"],"Cmd":["test-webserver"]' "$tools,$server,$(files "$work/pictures")"
 }
 
 # A module without a path is what every other command means: the shell and its tools.
@@ -57,10 +66,16 @@ for name in "$@"; do
     agnhost:*)
         image "$name" '"Entrypoint":["/agnhost"],"Cmd":["pause"]' \
             "$tools,$server,$(module agnhost.wasm /agnhost-2),$(module agnhost.wasm /usr/bin/curl),$(files "$work/agnhost")" ;;
-    busybox:*) image "$name" '"Cmd":["sh"]' "$tools" ;;
-    httpd:*) web "$name" /usr/local/apache2/htdocs ;;
-    nginx:*) web "$name" /usr/share/nginx/html ;;
+    busybox:* | glibc-dns-testing:*) image "$name" '"Cmd":["sh"]' "$tools" ;;
+    etcd:*) image "$name" '"Cmd":["/usr/local/bin/etcd"]' "$(module agnhost.wasm /usr/local/bin/etcd)" ;;
+    httpd:*) web "$name" /usr/local/apache2/bin/httpd /usr/local/apache2/htdocs ;;
+    kitten:*) pictures "$name" kitten.jpg ;;
+    nautilus:*) pictures "$name" nautilus.jpg ;;
+    nginx:*) web "$name" /usr/sbin/nginx /usr/share/nginx/html ;;
+    nonewprivs:*) image "$name" '"Entrypoint":["/agnhost","nonewprivs"]' "$server" ;;
+    nonroot:*) image "$name" '"User":"1234","Cmd":["sh"]' "$tools" ;;
     pause:*) image "$name" '"Entrypoint":["/pause"]' "$(module agnhost.wasm /pause)" ;;
+    sample-apiserver:*) image "$name" '"Entrypoint":["/agnhost","sample-apiserver"]' "$server" ;;
     *) echo "left out: $name" >&2 ;;
     esac
 done

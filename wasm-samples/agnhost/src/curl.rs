@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use wasip2::sockets::network::ErrorCode;
@@ -30,6 +30,7 @@ struct Options {
     body: Vec<u8>,
     output: Option<String>,
     format: Option<String>,
+    source: Option<IpAddr>,
     connect_limit: Option<Duration>,
     limit: Option<Duration>,
     shows_head: bool,
@@ -40,7 +41,8 @@ struct Options {
     shows_errors: bool,
 }
 
-/// `curl [-fgiIkLqsSv] [-X METHOD] [-H HEADER]… [-d TEXT] [-o FILE] [-w FORMAT] [-m SECONDS] [--connect-timeout SECONDS] URL`
+/// `curl [-fgiIkLqsSv] [-X METHOD] [-H HEADER]… [-d TEXT] [-o FILE] [-w FORMAT] [-m SECONDS] [--connect-timeout SECONDS]
+/// [--interface ADDRESS] URL`
 pub async fn main(args: &[String]) -> Outcome {
     let options = Options::new(args)?;
     let transfer = run(&options);
@@ -99,6 +101,9 @@ impl Options {
                     "w" | "write-out" => options.format = Some(value()?),
                     "m" | "max-time" => options.limit = Some(seconds(&value()?)?),
                     "connect-timeout" => options.connect_limit = Some(seconds(&value()?)?),
+                    "interface" => {
+                        options.source = Some(value()?.parse().map_err(|_| "--interface needs an address")?)
+                    }
                     "url" => options.url = value()?,
                     other => return Err(format!("option {other}: is not available")),
                 }
@@ -183,7 +188,8 @@ async fn exchange(options: &Options, authority: &str, target: &str) -> Result<An
     let ip = lookup(host).await.map_err(|_| (6, format!("Could not resolve host: {host}")))?;
     let address = SocketAddr::new(ip, port);
     let limit = options.connect_limit.unwrap_or(CONNECT_TIMEOUT);
-    let connected = Connection::to(address).timeout(Timer::after(limit.into()).wait()).await;
+    let connected =
+        Connection::between(options.source, address).timeout(Timer::after(limit.into()).wait()).await;
     let connection = connected.unwrap_or(Err(ErrorCode::Timeout)).map_err(|code| match code {
         ErrorCode::Timeout => (28, format!("Connection timed out after {} milliseconds", limit.as_millis())),
         code => (7, format!("Failed to connect to {host} port {port}: {}", why(code))),

@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use crate::Outcome;
 use crate::flags::Flags;
 use crate::http::{Request, Response, serve};
+use crate::log::log;
 
 /// What is served of a directory that has it.
 const INDEX: &str = "index.html";
@@ -14,7 +15,9 @@ const INDEX: &str = "index.html";
 pub async fn main(args: &[String]) -> Outcome {
     let flags = Flags::parse(args, &["port", "root"], &[])?;
     let root = PathBuf::from(flags.text("root").unwrap_or("/"));
-    serve(flags.value("port", 80)?, move |request| std::future::ready(answer(&root, &request))).await
+    let port = flags.value("port", 80)?;
+    log!("{} serves {} at port {port}", std::env::args().next().unwrap_or_default(), root.display());
+    serve(port, move |request| std::future::ready(answer(&root, &request))).await
 }
 
 fn answer(root: &Path, request: &Request) -> Response {

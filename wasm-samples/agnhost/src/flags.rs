@@ -3,6 +3,9 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+/// The level of logs, which every command takes. All that there is to log is logged at any level.
+const VERBOSITY: &str = "v";
+
 pub struct Flags {
     given: Vec<(String, String)>,
     /// What is no flag.
@@ -29,7 +32,7 @@ impl Flags {
                 None if switches.contains(&name) => "true".to_owned(),
                 None => args.next().cloned().ok_or_else(|| format!("flag needs an argument: {arg}"))?,
             };
-            if !valued.contains(&name) && !switches.contains(&name) {
+            if !valued.contains(&name) && !switches.contains(&name) && name != VERBOSITY {
                 return Err(format!("unknown flag: {arg}"));
             }
             flags.given.push((name.to_owned(), value));

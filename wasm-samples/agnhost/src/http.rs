@@ -100,7 +100,8 @@ impl Response {
             text.push_str(&format!("{name}: {}\r\n", value.replace(['\r', '\n'], " ")));
         }
         if !self.headers.iter().any(|(name, _)| *name == "Content-Type") && !self.body.is_empty() {
-            text.push_str("Content-Type: text/plain; charset=utf-8\r\n");
+            let kind = if looks_like_html(&self.body) { "html" } else { "plain" };
+            text.push_str(&format!("Content-Type: text/{kind}; charset=utf-8\r\n"));
         }
         // These have no body, nor its length.
         let has_body = self.status >= 200 && ![204, 304].contains(&self.status);
@@ -114,6 +115,15 @@ impl Response {
         }
         bytes
     }
+}
+
+/// Whether a body begins with one of the tags by which the MIME Sniffing Standard knows HTML, as servers in Go do.
+fn looks_like_html(body: &[u8]) -> bool {
+    const TAGS: [&str; 12] =
+        ["!doctype", "html", "head", "script", "h1", "div", "table", "a", "title", "b", "body", "p"];
+    let Some(rest) = body.trim_ascii_start().strip_prefix(b"<") else { return false };
+    let tag = rest.split(|byte| b" >".contains(byte)).next().unwrap_or_default();
+    TAGS.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(tag))
 }
 
 /// Answers requests at a port, many at a time, until the listener fails.

@@ -6,6 +6,7 @@
 //! | [`netexec`], [`shell`] | the server that most tests use, and the commands and files that it takes |
 //! | [`servers`], [`guestbook`], [`liveness`], [`files`], [`grpc`] | smaller servers |
 //! | [`webhook`] | the webhooks of API servers |
+//! | [`sample_apiserver`] | an extension API server |
 //! | [`mounttest`] | modes, owners and contents of files |
 //! | [`clients`], [`curl`], [`oidc`] | what asks others, the API server among them |
 //! | [`print`] | what is printed and done with |
@@ -26,6 +27,7 @@ mod net;
 mod netexec;
 mod oidc;
 mod print;
+mod sample_apiserver;
 mod servers;
 mod shell;
 mod tls;
@@ -37,7 +39,7 @@ use wstd::runtime::block_on;
 type Outcome = Result<u8, String>;
 
 /// What can be asked for.
-const COMMANDS: [&str; 23] = [
+const COMMANDS: [&str; 25] = [
     "connect",
     "crd-conversion-webhook",
     "curl",
@@ -53,10 +55,12 @@ const COMMANDS: [&str; 23] = [
     "logs-generator",
     "mounttest",
     "netexec",
+    "nettest",
     "nonewprivs",
     "pause",
     "port-forward-tester",
     "porter",
+    "sample-apiserver",
     "serve-hostname",
     "test-service-account-issuer-discovery",
     "test-webserver",
@@ -72,6 +76,7 @@ async fn run(command: &str, args: &[String]) -> Outcome {
         "dns-suffix" => print::resolver("search"),
         "entrypoint-tester" => print::arguments(),
         "etc-hosts" => print::hosts(),
+        "etcd" => sample_apiserver::etcd().await,
         "fake-gitserver" => servers::fake_gitserver().await,
         "grpc-health-checking" => grpc::main(args).await,
         "guestbook" => guestbook::main(args).await,
@@ -80,10 +85,12 @@ async fn run(command: &str, args: &[String]) -> Outcome {
         "logs-generator" => print::logs(args).await,
         "mounttest" => mounttest::main(args).await,
         "netexec" => netexec::main(args).await,
+        "nettest" => servers::nettest(args).await,
         "nonewprivs" => print::user(),
         "pause" => print::pause().await,
         "port-forward-tester" => servers::port_forward_tester().await,
         "porter" => servers::porter(args).await,
+        "sample-apiserver" => sample_apiserver::main(args).await,
         "serve-hostname" => servers::serve_hostname(args).await,
         "test-service-account-issuer-discovery" => oidc::main(args).await,
         "test-webserver" => files::main(args).await,
@@ -105,7 +112,7 @@ fn main() {
     let own = words
         .first()
         .and_then(|word| word.rsplit('/').next())
-        .filter(|name| ["curl", "pause"].contains(name));
+        .filter(|name| ["curl", "etcd", "pause"].contains(name));
     let (command, args) = match (own, words.as_slice()) {
         (Some(own), [_, args @ ..]) => (own, args),
         (_, [_, command, args @ ..]) => (command.as_str(), args),

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use wstd::task::sleep;
@@ -34,9 +35,8 @@ pub async fn main(args: &[String]) -> Outcome {
     let flags = Flags::parse(args, &valued, &["break_on_expected_content"])?;
     let (retry_s, breaks) =
         (flags.value("retry_time", 180)?, flags.value("break_on_expected_content", true)?);
-    let mut results = vec![with(&flags, "fs_type", |path| {
-        Err(format!("error from statfs({path:?}): WASI does not tell the types of file systems"))
-    })];
+    let mut results =
+        vec![with(&flags, "fs_type", |path| Ok(format!("mount type of {path:?}: {}", file_system(path)?)))];
     for (flag, mode) in [
         ("new_file_0644", 0o644),
         ("new_file_0666", 0o666),
@@ -70,6 +70,18 @@ fn with(flags: &Flags, flag: &str, act: impl FnOnce(&str) -> Result<String, Stri
     let is_done = result.is_ok();
     println!("{}", result.unwrap_or_else(|why| why));
     is_done
+}
+
+/// The type of the innermost mount that has a path.
+fn file_system(path: &str) -> Result<String, String> {
+    of(path)?;
+    let table = read("/proc/mounts")?;
+    let mounts = table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        fields.next().zip(fields.next())
+    });
+    let innermost = mounts.filter(|(at, _)| Path::new(path).starts_with(at)).max_by_key(|(at, _)| at.len());
+    innermost.map(|(_, kind)| kind.to_owned()).ok_or_else(|| format!("{path}: no mount has it"))
 }
 
 fn of(path: &str) -> Result<FilePermissions, String> {

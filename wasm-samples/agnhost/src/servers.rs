@@ -1,11 +1,13 @@
-//! Servers that say one thing: `serve-hostname`, `porter`, `fake-gitserver` and `port-forward-tester`.
+//! Servers that say one thing: `serve-hostname`, `porter`, `nettest`, `fake-gitserver` and `port-forward-tester`.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ServerConfig;
-use serde_json::json;
+use serde_json::{Value, json};
 use wstd::runtime::spawn;
 use wstd::task::sleep;
 
@@ -113,6 +115,25 @@ pub async fn porter(args: &[String]) -> Outcome {
 fn porter_tls() -> Result<Arc<ServerConfig>, String> {
     let file = |variable: &str, default: &str| std::env::var(variable).unwrap_or_else(|_| default.to_owned());
     tls::config(&file("CERT_FILE", "/localhost.crt"), &file("KEY_FILE", "/localhost.key"))
+}
+
+/// `nettest [--port 8080]`: counts who has posted to `/write`, and tells it at `/read`. It looks for no peers itself.
+pub async fn nettest(args: &[String]) -> Outcome {
+    let received = RefCell::new(BTreeMap::<String, u64>::new());
+    let answer = move |request: Request| {
+        let mut received = received.borrow_mut();
+        let post: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+        std::future::ready(match (request.path().as_str(), post["Source"].as_str()) {
+            ("/read", _) => Response::ok(json!({"Hostname": hostname(), "Received": *received}).to_string()),
+            ("/write", Some(source)) => {
+                *received.entry(source.to_owned()).or_default() += 1;
+                Response::ok(json!({"Hostname": hostname()}).to_string())
+            }
+            ("/write", None) => Response::new(400, "the body names no Source\n"),
+            _ => Response::new(404, "404 page not found\n"),
+        })
+    };
+    serve(Flags::parse(args, &["port"], &[])?.value("port", 8080)?, answer).await
 }
 
 /// A server that could be one of git.

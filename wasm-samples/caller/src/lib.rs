@@ -68,9 +68,7 @@ fn fetch(url: &str) -> Result<(u16, String), String> {
 }
 
 fn read_body(response: &IncomingResponse) -> Result<String, String> {
-    let body = response
-        .consume()
-        .map_err(|()| "the body was taken twice")?;
+    let body = response.consume().map_err(|()| "the body was taken twice")?;
     let stream = body.stream().map_err(|()| "the body was taken twice")?;
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES_MAX {

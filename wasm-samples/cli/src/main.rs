@@ -33,11 +33,7 @@ use std::{env, fs, thread, time::Duration};
 fn main() {
     let steps: Vec<String> = env::args().skip(1).collect();
     let defaults = ["args".to_owned(), "env".to_owned()];
-    let steps = if steps.is_empty() {
-        &defaults[..]
-    } else {
-        &steps
-    };
+    let steps = if steps.is_empty() { &defaults[..] } else { &steps };
     for step in steps {
         if let Err(error) = run(step) {
             eprintln!("{step}: {error}");
@@ -54,18 +50,15 @@ fn run(step: &str) -> io::Result<()> {
         "env" => {
             let mut all: Vec<_> = env::vars().collect();
             all.sort();
-            all.iter()
-                .for_each(|(name, value)| println!("{name}={value}"));
+            all.iter().for_each(|(name, value)| println!("{name}={value}"));
         }
         "pwd" => println!("{}", env::current_dir()?.display()),
         "cat" => io::stdout().write_all(&fs::read(rest)?)?,
         "ls" => list(rest)?,
         "write" => fs::write(path, text)?,
-        "append" => fs::OpenOptions::new()
-            .append(true)
-            .create(true)
-            .open(path)?
-            .write_all(text.as_bytes())?,
+        "append" => {
+            fs::OpenOptions::new().append(true).create(true).open(path)?.write_all(text.as_bytes())?
+        }
         "rm" => fs::remove_file(rest)?,
         "rename" => fs::rename(path, text)?,
         "link" => fs::hard_link(path, text)?,

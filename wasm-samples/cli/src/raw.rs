@@ -29,11 +29,7 @@ unsafe extern "C" {
 }
 
 fn checked(code: i32) -> io::Result<()> {
-    if code == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::from_raw_os_error(code))
-    }
+    if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) }
 }
 
 /// Opens a file by a path from the first directory.

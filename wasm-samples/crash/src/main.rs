@@ -4,9 +4,7 @@
 use std::hint::black_box;
 
 fn main() {
-    let kind = std::env::args()
-        .nth(1)
-        .unwrap_or_else(|| "unreachable".into());
+    let kind = std::env::args().nth(1).unwrap_or_else(|| "unreachable".into());
     eprintln!("about to crash: {kind}");
     match kind.as_str() {
         "stack" => println!("{}", descend(0)),

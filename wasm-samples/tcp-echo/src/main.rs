@@ -13,9 +13,7 @@ use wasip2::io::poll::{Pollable, poll};
 use wasip2::io::streams::{InputStream, OutputStream, StreamError};
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::ip_name_lookup::resolve_addresses;
-use wasip2::sockets::network::{
-    ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress,
-};
+use wasip2::sockets::network::{ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress};
 use wasip2::sockets::tcp::{ShutdownType, TcpSocket};
 use wasip2::sockets::tcp_create_socket::create_tcp_socket;
 use wasip2::sockets::udp::{OutgoingDatagram, UdpSocket};
@@ -41,10 +39,7 @@ fn main() {
 
 fn port(argument: Option<&str>) -> u16 {
     let variable = std::env::var("PORT").ok();
-    argument
-        .or(variable.as_deref())
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(7)
+    argument.or(variable.as_deref()).and_then(|text| text.parse().ok()).unwrap_or(7)
 }
 
 fn serve(port: u16) -> Result<(), ErrorCode> {
@@ -80,12 +75,7 @@ fn accept(listener: &TcpSocket, connections: &mut Vec<Connection>) -> Result<(),
     match listener.accept() {
         Ok((socket, input, output)) => {
             let readable = input.subscribe();
-            connections.push(Connection {
-                readable,
-                input,
-                output,
-                _socket: socket,
-            });
+            connections.push(Connection { readable, input, output, _socket: socket });
             Ok(())
         }
         Err(ErrorCode::WouldBlock | ErrorCode::ConnectionAborted) => Ok(()),
@@ -126,10 +116,8 @@ fn serve_datagrams(port: u16) -> Result<(), ErrorCode> {
     loop {
         readable.block();
         for datagram in incoming.receive(1)? {
-            let answer = OutgoingDatagram {
-                data: datagram.data,
-                remote_address: Some(datagram.remote_address),
-            };
+            let answer =
+                OutgoingDatagram { data: datagram.data, remote_address: Some(datagram.remote_address) };
             outgoing.check_send()?;
             outgoing.send(&[answer])?;
         }
@@ -141,10 +129,7 @@ fn ask(host: &str, port: u16, text: &str) -> Result<(), ErrorCode> {
     let socket = datagram_socket(0)?;
     let (incoming, outgoing) = socket.stream(Some(socket_address(address, port)))?;
     outgoing.check_send()?;
-    let question = OutgoingDatagram {
-        data: text.as_bytes().to_vec(),
-        remote_address: None,
-    };
+    let question = OutgoingDatagram { data: text.as_bytes().to_vec(), remote_address: None };
     outgoing.send(&[question])?;
     incoming.subscribe().block();
     for answer in incoming.receive(1)? {
@@ -170,18 +155,13 @@ fn resolve(host: &str) -> Result<(u8, u8, u8, u8), ErrorCode> {
 fn call(host: &str, port: u16, text: &str) -> Result<(), ErrorCode> {
     let network = instance_network();
     let address = resolve(host)?;
-    println!(
-        "{host} is {}.{}.{}.{}",
-        address.0, address.1, address.2, address.3
-    );
+    println!("{host} is {}.{}.{}.{}", address.0, address.1, address.2, address.3);
     let socket = create_tcp_socket(IpAddressFamily::Ipv4)?;
     socket.start_connect(&network, socket_address(address, port))?;
     socket.subscribe().block();
     let (input, output) = socket.finish_connect()?;
     let broken = |_| ErrorCode::ConnectionReset;
-    output
-        .blocking_write_and_flush(text.as_bytes())
-        .map_err(broken)?;
+    output.blocking_write_and_flush(text.as_bytes()).map_err(broken)?;
     socket.shutdown(ShutdownType::Send)?;
     let mut answer = Vec::new();
     loop {

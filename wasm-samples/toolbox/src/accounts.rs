@@ -9,6 +9,8 @@ use crate::io::Io;
 
 const USERS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
+/// Users, and groups, that are known without those files.
+const USUAL: [(&str, u32); 2] = [("root", 0), ("nobody", 65_534)];
 
 /// The fields of the line that fits.
 fn entry(file: &str, fits: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
@@ -20,7 +22,8 @@ fn entry(file: &str, fits: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
 fn name(file: &str, id: u32) -> String {
     let known = entry(file, |fields| fields.get(2).is_some_and(|field| field.parse() == Ok(id)));
     let known = known.and_then(|fields| fields.into_iter().next());
-    known.unwrap_or_else(|| if id == 0 { "root".to_owned() } else { id.to_string() })
+    let usual = USUAL.iter().find(|(_, usual)| *usual == id).map(|(name, _)| (*name).to_owned());
+    known.or(usual).unwrap_or_else(|| id.to_string())
 }
 
 pub fn user_name(id: u32) -> String {
@@ -35,7 +38,8 @@ pub fn group_name(id: u32) -> String {
 fn id_of(file: &str, name: &str) -> Option<u32> {
     let known = entry(file, |fields| fields.first() == Some(&name));
     let known = known.and_then(|fields| fields.get(2)?.parse().ok());
-    known.or_else(|| name.parse().ok()).or((name == "root").then_some(0))
+    let usual = USUAL.iter().find(|(usual, _)| *usual == name).map(|(_, id)| *id);
+    known.or_else(|| name.parse().ok()).or(usual)
 }
 
 pub fn user_id(name: &str) -> Result<u32, String> {

@@ -15,7 +15,8 @@
 //! | [`ps`], [`signal`] | `ps`, `top`; `kill`, `killall`, `pkill`, `pgrep`, `pidof` |
 //! | [`resources`] | `du`, `df`, `free`, `nproc` |
 //! | [`tar`], [`dd`] | `tar`; `dd` |
-//! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent` |
+//! | [`net`] | `wget`, `nc`, `nslookup`, `dig`, `getent`, `ip` |
+//! | [`system`] | `mount`, `sysctl` |
 //! | [`tools`] | `pwd`, `sleep`, `hostname`, `seq` and what takes a few lines |
 //!
 //! More are in the module `coreutils`, which is compiled when somebody first needs it ([`process`]).
@@ -39,6 +40,7 @@ mod ps;
 mod resources;
 mod shell;
 mod signal;
+mod system;
 mod tar;
 mod text;
 mod time;
@@ -72,7 +74,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("date", time::date),
     ("dd", dd::dd),
     ("df", resources::df),
-    ("dig", net::dig),
+    ("dig", net::names::dig),
     ("dirname", tools::dirname),
     ("du", resources::du),
     ("echo", printf::echo),
@@ -83,13 +85,14 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("fgrep", |args, io| text::grep(&[&["-F".to_owned()], args].concat(), io)),
     ("find", find::find),
     ("free", resources::free),
-    ("getent", net::getent),
+    ("getent", net::names::getent),
     ("grep", text::grep),
     ("head", view::head),
     ("hexdump", text::hexdump),
     ("hostname", tools::hostname),
     ("id", accounts::id),
     ("install", files::install),
+    ("ip", net::ip::ip),
     ("kill", |args, io| signal::kill(args, io, |_| None)),
     ("killall", signal::killall),
     ("less", view::more),
@@ -98,11 +101,12 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("md5sum", text::md5sum),
     ("mkdir", files::mkdir),
     ("more", view::more),
+    ("mount", system::mount),
     ("mv", files::mv),
-    ("nc", net::nc),
+    ("nc", net::nc::nc),
     ("nohup", launch::nohup),
     ("nproc", resources::nproc),
-    ("nslookup", net::nslookup),
+    ("nslookup", net::names::nslookup),
     ("pgrep", signal::pgrep),
     ("pidof", signal::pidof),
     ("pkill", signal::pkill),
@@ -121,6 +125,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("sleep", tools::sleep),
     ("sort", text::sort),
     ("stat", list::stat),
+    ("sysctl", system::sysctl),
     ("tac", view::tac),
     ("tail", view::tail),
     ("tar", tar::main),
@@ -133,7 +138,7 @@ pub const TOOLS: &[(&str, Tool)] = &[
     ("uname", tools::uname),
     ("watch", launch::watch),
     ("wc", view::wc),
-    ("wget", net::wget),
+    ("wget", net::wget::wget),
     ("whoami", accounts::whoami),
     ("xargs", xargs::xargs),
     ("yes", tools::yes),

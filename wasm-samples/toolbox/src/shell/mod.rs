@@ -153,6 +153,12 @@ impl Source {
     }
 }
 
+/// How this program was called, if it was as a shell.
+fn own_name() -> String {
+    let is_shell = |word: &String| matches!(word.rsplit('/').next(), Some("sh" | "ash" | "bash"));
+    std::env::args().next().filter(is_shell).unwrap_or_else(|| "sh".to_owned())
+}
+
 impl Shell {
     pub fn new() -> Self {
         let variable = |value| Variable { value, exported: true, readonly: false };
@@ -177,7 +183,7 @@ impl Shell {
             functions: BTreeMap::new(),
             locals: Vec::new(),
             args: Vec::new(),
-            name: "sh".to_owned(),
+            name: own_name(),
             status: 0,
             options: Options::default(),
             conditions: 0,
@@ -258,6 +264,11 @@ impl Shell {
         exported.map(|(name, variable)| (name.clone(), variable.value.clone())).collect()
     }
 
+    /// An error begins with `$0`: the script, or how the shell was called.
+    fn complain(&self, why: &str, io: &mut Io) {
+        io.complain(&format!("{}: {why}", self.name));
+    }
+
     /// Runs a text; its last exit code.
     fn run(&mut self, text: &str, io: &mut Io) -> Result<u8, Wrong> {
         let source = Source::new(text)?;
@@ -282,7 +293,7 @@ impl Shell {
         match self.run(text, io) {
             Ok(status) => status,
             Err(Wrong::Incomplete(why) | Wrong::Syntax(why)) => {
-                io.complain(&format!("sh: {why}"));
+                self.complain(&why, io);
                 self.status = 2;
                 2
             }
@@ -313,7 +324,7 @@ impl Shell {
             match self.run(&text, io) {
                 Err(Wrong::Incomplete(_)) => continue,
                 Err(Wrong::Syntax(why)) => {
-                    io.complain(&format!("sh: {why}"));
+                    self.complain(&why, io);
                     self.status = 2;
                     if !has_user {
                         break;

@@ -106,7 +106,8 @@ impl Shell {
             "/dev/null" => Input::Empty,
             "/dev/stdin" => io.input.clone(),
             _ => {
-                let file = File::open(&path).map_err(|error| format!("{name}: {}", paths::why(&error)))?;
+                let file = File::open(&path)
+                    .map_err(|error| format!("can't open {name}: {}", paths::why(&error)))?;
                 Input::File { file: file.into(), path: path.into() }
             }
         })
@@ -120,7 +121,7 @@ impl Shell {
             "/dev/stderr" => return Ok(io.errors.clone()),
             _ => {}
         }
-        let failed = |error: std::io::Error| format!("{name}: {}", paths::why(&error));
+        let failed = |error: std::io::Error| format!("can't create {name}: {}", paths::why(&error));
         if !appends || !paths::exists(&path) {
             modes::create(&path).map_err(failed)?;
         }

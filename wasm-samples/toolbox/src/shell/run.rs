@@ -89,7 +89,7 @@ impl Shell {
                 (self.last_job, self.status) = (Some(id), 0);
             }
             Err((code, why)) => {
-                io.complain(&format!("sh: {why}"));
+                self.complain(&why, io);
                 self.status = code;
             }
         }
@@ -145,7 +145,7 @@ impl Shell {
             }
             let started = self.start(command, &mut own);
             processes.push(started.map_err(|(code, why)| {
-                io.complain(&format!("sh: {why}"));
+                self.complain(&why, io);
                 code
             }));
         }
@@ -242,7 +242,7 @@ impl Shell {
     }
 
     pub(super) fn fail(&mut self, why: &str, io: &mut Io) {
-        io.complain(&format!("sh: {why}"));
+        self.complain(why, io);
         self.status = 1;
     }
 
@@ -449,7 +449,7 @@ impl Shell {
                 self.wait(&process)
             }
             Err((code, why)) => {
-                io.complain(&format!("sh: {why}"));
+                self.complain(&why, io);
                 code
             }
         };

@@ -1,0 +1,44 @@
+//! `ip`: the pod's addresses, under the names that its devices would have on Linux. Nothing can be changed: no guest has
+//! the right to, whatever its pod says.
+
+use super::{dotted, lookup};
+use crate::Outcome;
+use crate::io::Io;
+
+/// `ip [-4] addr|link|route [show [[dev] DEVICE]]`; words may be cut short.
+pub fn ip(args: &[String], io: &mut Io) -> Outcome {
+    let words: Vec<&str> =
+        args.iter().map(String::as_str).filter(|word| !["-4", "dev"].contains(word)).collect();
+    let complete =
+        |word: &str, among: &[&'static str]| among.iter().copied().find(|whole| whole.starts_with(word));
+    let object = words.first().and_then(|word| complete(word, &["address", "link", "route"]));
+    let object = object.ok_or("usage: ip addr|link|route [show [DEVICE]]")?;
+    let verbs = ["show", "list", "add", "delete", "set", "change", "replace", "flush"];
+    match words.get(1).map(|word| complete(word, &verbs).ok_or(word)) {
+        None | Some(Ok("show" | "list")) => {}
+        Some(Ok(_)) => {
+            return Err("Operation not permitted: a pod's network is its node's to change".to_owned());
+        }
+        Some(Err(word)) => return Err(format!("{word}: unknown command")),
+    }
+    let own = dotted(lookup(&std::env::var("HOSTNAME").unwrap_or_default())?[0]);
+    if object == "route" {
+        return io.say(&format!("default dev eth0 scope link src {own}")).map(|()| 0);
+    }
+    let devices = [
+        (1, "lo", "LOOPBACK,UP", "127.0.0.1/8 scope host".to_owned()),
+        (2, "eth0", "UP", format!("{own}/32 scope global")),
+    ];
+    let shown: Vec<_> =
+        devices.iter().filter(|(_, name, ..)| words.get(2).is_none_or(|wanted| wanted == name)).collect();
+    if shown.is_empty() {
+        return Err(format!("can't find device '{}'", words[2]));
+    }
+    for (number, name, flags, address) in shown {
+        io.say(&format!("{number}: {name}: <{flags}>"))?;
+        if object == "address" {
+            io.say(&format!("    inet {address} {name}"))?;
+        }
+    }
+    Ok(0)
+}

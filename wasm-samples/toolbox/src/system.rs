@@ -1,0 +1,56 @@
+//! What `/proc` tells: `mount` and `sysctl`. Both only show; mounts and kernel parameters are the pod's to say.
+
+use std::fs;
+
+use crate::Outcome;
+use crate::files::{failed, options};
+use crate::io::Io;
+use crate::paths::{is_dir, list};
+
+const MOUNTS: &str = "/proc/mounts";
+const SYSCTLS: &str = "/proc/sys";
+
+/// `mount [-t TYPE[,TYPE…]]`
+pub fn mount(args: &[String], io: &mut Io) -> Outcome {
+    let types = match args {
+        [] => None,
+        [option, types] if option == "-t" => Some(types),
+        _ => return Err("Operation not permitted: a pod's volumes are all that can be mounted".to_owned()),
+    };
+    for line in fs::read_to_string(MOUNTS).map_err(failed(MOUNTS))?.lines() {
+        if let [source, at, kind, options, ..] = line.split(' ').collect::<Vec<_>>()[..]
+            && types.is_none_or(|types| types.split(',').any(|wanted| wanted == kind))
+        {
+            io.say(&format!("{source} on {} type {kind} ({options})", at.replace("\\040", " ")))?;
+        }
+    }
+    Ok(0)
+}
+
+/// `sysctl [-n] -a|NAME…`
+pub fn sysctl(args: &[String], io: &mut Io) -> Outcome {
+    let (letters, mut names) = options(args, "anw")?;
+    if letters.contains('w') || names.iter().any(|name| name.contains('=')) {
+        return Err(
+            "Read-only file system: a pod sets kernel parameters by securityContext.sysctls".to_owned()
+        );
+    }
+    if letters.contains('a') {
+        names.push("");
+    }
+    if names.is_empty() {
+        return Err("usage: sysctl [-n] -a|NAME…".to_owned());
+    }
+    names.iter().try_for_each(|name| show(&name.replace('.', "/"), !letters.contains('n'), io)).map(|()| 0)
+}
+
+/// A parameter by its path below [`SYSCTLS`], or all in a directory.
+fn show(path: &str, with_name: bool, io: &mut Io) -> Result<(), String> {
+    let (whole, name) = (format!("{SYSCTLS}/{path}"), path.trim_start_matches('/').replace('/', "."));
+    if is_dir(&whole) {
+        return list(&whole)?.iter().try_for_each(|entry| show(&format!("{path}/{entry}"), with_name, io));
+    }
+    let value = fs::read_to_string(&whole).map_err(|_| format!("error: '{name}' is an unknown key"))?;
+    let value = value.trim_end();
+    io.say(&if with_name { format!("{name} = {value}") } else { value.to_owned() })
+}
