@@ -3,6 +3,7 @@
 mod aggregation;
 mod attacks;
 mod autoscaling;
+mod conformance;
 mod controllers;
 mod conversations;
 mod exec;

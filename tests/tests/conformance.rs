@@ -1,0 +1,213 @@
+//! What Kubernetes' conformance suite has found, tried with the images that it runs here (`docs/conformance.md`).
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_images::{Puller, Store};
+use coracle_testkit::{Cluster, eventually, tool};
+use http::Request;
+use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
+use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, PostParams};
+use kube::core::{ApiResource, GroupVersionKind};
+use serde_json::{Value, json};
+
+const AGNHOST: &str = "example.test/agnhost:1";
+const SAMPLE_APISERVER: &str = "example.test/sample-apiserver:1";
+const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
+
+/// A cluster that has the images, made as the documentation says. None without `openssl`, which that takes.
+async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
+    if tool("openssl").is_none() {
+        return Ok(None);
+    }
+    let (archive, data) = (dir.join("images.tar"), dir.join("data"));
+    let script = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/conformance/images.sh");
+    let made = std::process::Command::new(script).arg(&archive).args([AGNHOST, SAMPLE_APISERVER]).output()?;
+    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    Puller::from(Store::open(Some(&data.join("images")))?).load_archive(&archive, None).await?;
+    Ok(Some(Cluster::start().data_dir(&data).await?))
+}
+
+/// Creates a pod of one container that runs once. `spec` and `container` have what else they are to say.
+async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: Value) -> Result<()> {
+    container["name"] = json!("c");
+    (spec["containers"], spec["restartPolicy"]) = (json!([container]), json!("Never"));
+    let metadata = json!({"name": name, "labels": {"app": name}});
+    cluster
+        .apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string())
+        .await
+}
+
+/// The log of a pod, once it has succeeded.
+async fn output(cluster: &Cluster, name: &str) -> Result<String> {
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client());
+    eventually(&format!("{name} to succeed"), || async {
+        let status = pods.get(name).await?.status.unwrap_or_default();
+        let log = pods.logs(name, &LogParams::default()).await?;
+        ensure!(status.phase.as_deref() == Some("Succeeded"), "{log}\n{status:?}");
+        Ok(log)
+    })
+    .await
+}
+
+fn shell(script: &str) -> Value {
+    json!({"image": TOOLBOX, "command": ["/bin/sh", "-c", format!("exec 2>&1; {script}")]})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_container_sees_its_mounts_and_kernel_parameters() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let spec = json!({
+        "securityContext": {"sysctls": [{"name": "kernel/shm_rmid_forced", "value": "1"}]},
+        "volumes": [{"name": "memory", "emptyDir": {"medium": "Memory"}}],
+    });
+    let mut container = shell(
+        "/bin/sysctl kernel.shm_rmid_forced; sysctl -n net.ipv4.tcp_syncookies; mount -t cgroup2,overlay; \
+         mount | grep cache; echo x > /file; ip link add dummy0 type dummy; echo $?",
+    );
+    container["volumeMounts"] = json!([{"name": "memory", "mountPath": "/cache"}]);
+    container["securityContext"] = json!({"readOnlyRootFilesystem": true});
+    create(&cluster, "system", spec, container).await?;
+    let expected = "kernel.shm_rmid_forced = 1\n1\noverlay on / type overlay (ro)\n\
+        cgroup2 on /sys/fs/cgroup type cgroup2 (ro)\ntmpfs on /cache type tmpfs (rw)\n\
+        /bin/sh: can't create /file: Read-only file system\n\
+        ip: Operation not permitted: a pod's network is its node's to change\n1\n";
+    assert_eq!(output(&cluster, "system").await?, expected);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn privileged_containers_run_where_host_paths_are_allowed() -> Result<()> {
+    let mut container = shell("echo ran");
+    container["securityContext"] = json!({"privileged": true});
+    let open = Cluster::start().node(|settings| settings.allow_host_path = true).await?;
+    create(&open, "privileged", json!({}), container.clone()).await?;
+    assert_eq!(output(&open, "privileged").await?, "ran\n");
+    open.stop().await;
+    let closed = Cluster::start().await?;
+    create(&closed, "privileged", json!({}), container).await?;
+    let refusal = closed.event("privileged", "Failed").await?;
+    ensure!(refusal.contains("--allow-host-path"), "{refusal}");
+    closed.stop().await;
+    Ok(())
+}
+
+const NAMED: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {clusterIP: 10.0.7.7, ports: [{name: http, port: 80}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: alias}
+spec: {type: ExternalName, externalName: web.default.svc.cluster.local}
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dig_and_nslookup_get_the_records_of_services() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    cluster.apply(NAMED).await?;
+    let script = "until nslookup alias > /dev/null; do sleep 0.05; done
+        dig +notcp +noall +answer +search web A | tr -s '\\t' ' ' | cut -d' ' -f1,3-
+        dig +tcp +short +search _http._tcp.web SRV | cut -d' ' -f3-
+        dig +short -x 10.0.7.7
+        dig +short alias.default.svc.cluster.local CNAME
+        dig none.default.svc.cluster.local | grep -o 'status: [A-Z]*'
+        nslookup alias | tail -n 3
+        nslookup none.default.svc.cluster.local. | tail -n 1";
+    create(&cluster, "asker", json!({}), shell(script)).await?;
+    let expected = "WEB. IN A 10.0.7.7\n80 WEB.\nWEB.\nWEB.\nstatus: NXDOMAIN\n\
+        alias.default.svc.cluster.local\tcanonical name = WEB.\nName:\tWEB\nAddress: 10.0.7.7\n\
+        ** server can't find none.default.svc.cluster.local.: NXDOMAIN\n";
+    assert_eq!(output(&cluster, "asker").await?, expected.replace("WEB", "web.default.svc.cluster.local"));
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    for (name, is_full) in [("short", false), ("full", true)] {
+        let spec = json!({"hostname": "h", "subdomain": "sub", "setHostnameAsFQDN": is_full});
+        create(&cluster, name, spec, shell("getent hosts h.sub.default.svc.cluster.local h")).await?;
+        let log = output(&cluster, name).await?;
+        let pod: Pod = Api::default_namespaced(cluster.client()).get(name).await?;
+        let ip = pod.status.and_then(|status| status.pod_ip).context("an address")?;
+        assert_eq!(log, format!("{ip:<15} h.sub.default.svc.cluster.local\n{ip:<15} h\n"));
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+/// One cluster for all, since each would compile the images anew.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_programs_of_the_suite_tell_what_they_observe() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let Some(cluster) = cluster_with_images(dir.path()).await? else { return Ok(()) };
+    mounttest_tells_modes_and_types(&cluster).await?;
+    links_of_a_proxied_page_lead_through_the_proxy(&cluster).await?;
+    an_extension_server_runs_in_a_pod(&cluster).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+async fn mounttest_tells_modes_and_types(cluster: &Cluster) -> Result<()> {
+    for (name, medium, kind) in [("memory", "Memory", "tmpfs"), ("disk", "", "hostfs")] {
+        let spec = json!({"securityContext": {"runAsUser": 1001}, "volumes": [{"name": "v", "emptyDir": {"medium": medium}}]});
+        let args = ["mounttest", "-v=4", "--fs_type=/v", "--new_file_0660=/v/f", "--file_perm=/v/f"];
+        let container =
+            json!({"image": AGNHOST, "args": args, "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        create(cluster, name, spec, container).await?;
+        let log = output(cluster, name).await?;
+        ensure!(log.starts_with(&format!("mount type of \"/v\": {kind}\n")), "{log}");
+        ensure!(log.ends_with("perms of file \"/v/f\": -rw-rw----\n"), "{log}");
+    }
+    Ok(())
+}
+
+async fn links_of_a_proxied_page_lead_through_the_proxy(cluster: &Cluster) -> Result<()> {
+    let env = json!([{"name": "SERVE_PORT_80", "value": "<a href=\"/next\">on</a>"}]);
+    create(cluster, "porter", json!({}), json!({"image": AGNHOST, "args": ["porter"], "env": env})).await?;
+    let proxy = "/api/v1/namespaces/default/pods/porter:80/proxy/";
+    let page = eventually("the page", || async {
+        Ok(cluster.client().request_text(Request::get(proxy).body(Vec::new())?).await?)
+    });
+    assert_eq!(page.await?, format!("<a href=\"{proxy}next\">on</a>"));
+    Ok(())
+}
+
+const EXTENSION: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: wardle}
+spec: {selector: {app: wardle}, ports: [{port: 443}]}
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1alpha1.wardle.example.com}
+spec:
+  {group: wardle.example.com, version: v1alpha1, groupPriorityMinimum: 100, versionPriority: 1,
+   insecureSkipTLSVerify: true, service: {namespace: default, name: wardle}}
+";
+
+async fn an_extension_server_runs_in_a_pod(cluster: &Cluster) -> Result<()> {
+    // The certificate is that of agnhost's image.
+    let spec = json!({"volumes": [{"name": "v", "image": {"reference": AGNHOST}}]});
+    let args = ["--tls-cert-file=/v/localhost.crt", "--tls-private-key-file=/v/localhost.key"];
+    let container =
+        json!({"image": SAMPLE_APISERVER, "args": args, "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    create(cluster, "wardle", spec, container).await?;
+    cluster.apply(EXTENSION).await?;
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("wardle.example.com", "v1alpha1", "Flunder"));
+    let flunders: Api<DynamicObject> = Api::default_namespaced_with(cluster.client(), &resource);
+    let count = async || anyhow::Ok(flunders.list(&ListParams::default()).await?.items.len());
+    assert_eq!(eventually("the extension server", &count).await?, 0);
+    flunders.create(&PostParams::default(), &DynamicObject::new("one", &resource)).await?;
+    assert_eq!(count().await?, 1);
+    flunders.delete("one", &DeleteParams::default()).await?;
+    assert_eq!(count().await?, 0);
+    Ok(())
+}
