@@ -62,11 +62,12 @@ openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=localhost -addext
     -keyout "$work/agnhost/localhost.key" -out "$work/agnhost/localhost.crt" 2> "$work/openssl" || { cat "$work/openssl" >&2; exit 1; }
 chmod 644 "$work/agnhost/localhost.key"
 for name in "$@"; do
+    case ${name##*/} in *:*) ;; *) name=$name:latest ;; esac
     case ${name##*/} in
     agnhost:*)
         image "$name" '"Entrypoint":["/agnhost"],"Cmd":["pause"]' \
             "$tools,$server,$(module agnhost.wasm /agnhost-2),$(module agnhost.wasm /usr/bin/curl),$(files "$work/agnhost")" ;;
-    busybox:* | glibc-dns-testing:*) image "$name" '"Cmd":["sh"]' "$tools" ;;
+    busybox:* | glibc-dns-testing:* | jessie-dnsutils:*) image "$name" '"Cmd":["sh"]' "$tools" ;;
     etcd:*) image "$name" '"Cmd":["/usr/local/bin/etcd"]' "$(module agnhost.wasm /usr/local/bin/etcd)" ;;
     httpd:*) web "$name" /usr/local/apache2/bin/httpd /usr/local/apache2/htdocs ;;
     kitten:*) pictures "$name" kitten.jpg ;;
@@ -76,7 +77,7 @@ for name in "$@"; do
     nonroot:*) image "$name" '"User":"1234","Cmd":["sh"]' "$tools" ;;
     pause:*) image "$name" '"Entrypoint":["/pause"]' "$(module agnhost.wasm /pause)" ;;
     sample-apiserver:*) image "$name" '"Entrypoint":["/agnhost","sample-apiserver"]' "$server" ;;
-    *) echo "left out: $name" >&2 ;;
+    *) echo "left out, since nothing stands for it: $name" >&2 ;;
     esac
 done
 

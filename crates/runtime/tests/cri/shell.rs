@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::support::{Node, container, exec, resting};
 
 /// A script, and what it prints on both streams.
-const SCRIPTS: [(&str, &str); 69] = [
+const SCRIPTS: [(&str, &str); 71] = [
     // The shell.
     ("f() { local x=in; echo \"$1 $x\"; return 3; }; x=out; f a; echo $? $x", "a in\n3 out\n"),
     ("x=1; while [ $x -lt 4 ]; do x=$((x * 2)); done; echo $x", "4\n"),
@@ -109,6 +109,15 @@ const SCRIPTS: [(&str, &str); 69] = [
     (
         "echo a > /tmp/l; ln -s l /tmp/s; readlink /tmp/s; cat /tmp/s; stat -c %F /tmp/s",
         "l\na\nsymbolic link\n",
+    ),
+    // The server has nothing to say, and says so before the client has read its input.
+    (
+        "nc -lp1235 > /tmp/nc < /dev/null & until (sleep 0.1; echo hi) | nc -w5 localhost 1235 2> /dev/null; do :; done; wait; cat /tmp/nc",
+        "hi\n",
+    ),
+    (
+        "ip a show lo; ip -br a",
+        "1: lo: <LOOPBACK,UP>\n    inet 127.0.0.1/8 scope host lo\nip: invalid option -br\n",
     ),
     ("getent hosts nobody.invalid; echo $?", "2\n"),
     ("cd /tmp && tar cf t.tar l && rm l && tar xf t.tar && cat l; uname", "a\nWASI\n"),

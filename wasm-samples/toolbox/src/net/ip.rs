@@ -9,6 +9,9 @@ use crate::io::Io;
 pub fn ip(args: &[String], io: &mut Io) -> Outcome {
     let words: Vec<&str> =
         args.iter().map(String::as_str).filter(|word| !["-4", "dev"].contains(word)).collect();
+    if let Some(option) = words.iter().find(|word| word.starts_with('-')) {
+        return Err(format!("invalid option {option}"));
+    }
     let complete =
         |word: &str, among: &[&'static str]| among.iter().copied().find(|whole| whole.starts_with(word));
     let object = words.first().and_then(|word| complete(word, &["address", "link", "route"]));

@@ -23,7 +23,7 @@ const TYPES: [(&str, TYPE); 9] = [
     ("TXT", TYPE::TXT),
 ];
 /// The parts of an answer that `dig` shows, by the names of their options.
-const SECTIONS: [&str; 6] = ["comments", "question", "answer", "authority", "additional", "stats"];
+const SECTIONS: [&str; 7] = ["cmd", "comments", "question", "answer", "authority", "additional", "stats"];
 /// With which `dig` ends when no server answers.
 const NO_REPLY: u8 = 9;
 
@@ -73,7 +73,10 @@ impl Dig {
                 (("-", _), _) => return Err(format!("invalid option {arg}")),
                 (_, Ok(kind)) => dig.kind = kind,
                 _ if arg.eq_ignore_ascii_case("IN") => {}
-                (_, Err(why)) if dig.name.is_some() => return Err(why),
+                _ if dig.name.is_some() => {
+                    let name = dig.name.unwrap_or_default();
+                    return Err(format!("neither {name} nor {arg} is a type of records that is known here"));
+                }
                 _ => dig.name = Some(arg.clone()),
             }
         }
@@ -99,7 +102,9 @@ impl Dig {
 
     fn report(&self, packet: &Packet<'_>, size: usize) -> Vec<String> {
         let shows = |section: &str| self.sections.contains(&section);
-        let mut lines = if shows("comments") { header(packet) } else { Vec::new() };
+        let name = self.name.as_deref().unwrap_or_default();
+        let mut lines = Vec::from_iter(shows("cmd").then(|| format!("; <<>> dig <<>> {name}")));
+        lines.extend(if shows("comments") { header(packet) } else { Vec::new() });
         let questions = packet.questions.iter();
         let questions =
             questions.map(|question| format!(";{}.\t\tIN\t{}", question.qname, type_name(self.kind)));

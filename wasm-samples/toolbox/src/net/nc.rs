@@ -1,6 +1,6 @@
 //! `nc`: the standard streams, joined to a connection or to datagrams.
 
-use std::io::{Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 
 use wasip2::sockets::instance_network::instance_network;
 use wasip2::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress};
@@ -14,50 +14,69 @@ use crate::io::{Input, Io};
 /// Bytes of a datagram that `nc -u` sends.
 const DATAGRAM_BYTES: usize = 1400;
 
-/// `nc [-t] [-u] [-v] [-z] [-w SECONDS] HOST PORT`, `nc -l [-u] [-p] PORT`
-pub fn nc(args: &[String], io: &mut Io) -> Outcome {
-    let (mut only_connect, mut listen, mut verbose, mut datagrams, mut rest) =
-        (false, false, false, false, Vec::new());
-    let (mut limit_s, mut is_telnet) = (None, false);
-    let mut args = args.iter();
-    while let Some(arg) = args.next() {
-        match arg.strip_prefix('-') {
-            None => rest.push(arg.as_str()),
-            Some(letters) => {
-                for letter in letters.chars() {
-                    match letter {
-                        'z' => only_connect = true,
-                        'l' => listen = true,
-                        'v' => verbose = true,
-                        'u' => datagrams = true,
-                        't' => is_telnet = true,
-                        // Its number is the one that is left over; names are never asked for.
-                        'p' | 'n' => {}
-                        'w' => limit_s = Some(seconds(args.next().ok_or("-w needs a number")?)?),
-                        other => return Err(format!("invalid option -- '{other}'")),
-                    }
-                }
+/// What `nc` is asked for.
+#[derive(Default)]
+struct Options<'a> {
+    /// Those that take no value.
+    letters: String,
+    limit_s: Option<u64>,
+    /// Host and port.
+    words: Vec<&'a str>,
+}
+
+impl<'a> Options<'a> {
+    fn new(args: &'a [String]) -> Result<Self, String> {
+        let (mut options, mut args) = (Self::default(), args.iter().map(String::as_str));
+        while let Some(arg) = args.next() {
+            let Some(flags) = arg.strip_prefix('-') else {
+                options.words.push(arg);
+                continue;
+            };
+            let (letters, valued) = flags.split_at(flags.find(['w', 'p']).unwrap_or(flags.len()));
+            // Names of addresses are never asked for, with `-n` or without.
+            if let Some(other) = letters.chars().find(|letter| !"lntuvz".contains(*letter)) {
+                return Err(format!("invalid option -- '{other}'"));
+            }
+            options.letters.push_str(letters);
+            let Some((letter, joined)) = valued.split_at_checked(1) else { continue };
+            let value = Some(joined).filter(|value| !value.is_empty()).or_else(|| args.next());
+            match (letter, value.ok_or(format!("-{letter} needs a number"))?) {
+                ("w", limit) => options.limit_s = Some(seconds(limit)?),
+                (_, port) => options.words.push(port),
             }
         }
+        Ok(options)
     }
+
+    fn has(&self, letter: char) -> bool {
+        self.letters.contains(letter)
+    }
+}
+
+/// `nc [-t] [-u] [-v] [-z] [-w SECONDS] HOST PORT`, `nc -l [-u] [-p] PORT`
+pub fn nc(args: &[String], io: &mut Io) -> Outcome {
+    let options = Options::new(args)?;
     let port = |text: &str| text.parse().map_err(|_| format!("bad port '{text}'"));
-    let (host, number) = match (listen, rest.as_slice()) {
+    let (host, number) = match (options.has('l'), options.words.as_slice()) {
         (true, [number]) => (None, port(number)?),
         (false, [host, number]) => (Some(*host), port(number)?),
         _ => return Err("usage: nc HOST PORT, or nc -l PORT".to_owned()),
     };
-    if datagrams {
-        return exchange(host, number, limit_s, io).map(|()| 0);
+    if options.has('u') && options.has('z') {
+        return Err("-z does not go with -u: nobody tells that a port for datagrams is closed".to_owned());
+    }
+    if options.has('u') {
+        return exchange(host, number, options.limit_s, io).map(|()| 0);
     }
     let connection = match host {
         None => accept(number)?,
-        Some(host) => connect(host, number, limit_s)?,
+        Some(host) => connect(host, number, options.limit_s)?,
     };
-    if verbose {
-        io.complain(&format!("{} open", rest.join(":")));
+    if options.has('v') {
+        io.complain(&format!("{} open", options.words.join(":")));
     }
-    if !only_connect {
-        join(&connection, limit_s.filter(|_| !listen), is_telnet, io)?;
+    if !options.has('z') {
+        join(&connection, options.limit_s.filter(|_| host.is_some()), options.has('t'), io)?;
     }
     Ok(0)
 }
@@ -140,7 +159,16 @@ fn join(connection: &Connection, limit_s: Option<u64>, is_telnet: bool, io: &mut
             return Ok(());
         };
         if ready.contains(&0) {
-            let Ok(bytes) = connection.input.read(CHUNK_BYTES) else { return Ok(()) };
+            let Ok(bytes) = connection.input.read(CHUNK_BYTES) else {
+                // The other side may still listen. Who types is not kept waiting for that.
+                let rest = typed.filter(|_| !std::io::stdin().is_terminal());
+                while let Some((input, typing)) = &rest
+                    && wait(typing, limit_s).is_ok()
+                    && input.read(CHUNK_BYTES).is_ok_and(|bytes| connection.send(&bytes).is_ok())
+                {
+                }
+                return Ok(());
+            };
             if is_telnet {
                 // After the end of the input nobody can be answered.
                 let _ = connection.send(&telnet_refusals(&bytes));

@@ -72,6 +72,7 @@ impl Options {
                         "{name}: certificates are always checked; --ca-certificate names an authority"
                     ));
                 }
+                _ if name.starts_with("-T") => options.limit_s = Some(seconds(&name[2..])?),
                 _ if name.starts_with('-') => return Err(format!("invalid option {name}")),
                 _ => options.url.clone_from(arg),
             }
