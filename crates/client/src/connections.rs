@@ -57,7 +57,7 @@ mod tests {
         let mut streams: Vec<_> = std::iter::from_fn(|| connections.stream().ok()).collect();
         assert_eq!(streams.len(), STREAMS_MAX * CONNECTIONS_MAX);
         assert_eq!([streams[STREAMS_MAX - 1].0, streams[STREAMS_MAX].0], [0, 1]);
-        streams.remove(STREAMS_MAX);
+        drop(streams.remove(STREAMS_MAX));
         assert_eq!(connections.stream().unwrap().0, 1);
     }
 }
