@@ -134,14 +134,15 @@ async fn a_remote_client_has_more_watches_than_a_connection_has_streams() -> Res
     let cluster = Cluster::start().agents(0).await?;
     let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
     let api: Api<ConfigMap> = Api::default_namespaced(client);
-    let parameters = WatchParams::default().fields("metadata.name=a");
+    let parameters = WatchParams::default().fields("metadata.name=a").disable_bookmarks();
     let mut watches = Vec::new();
     for _ in 0..300 {
         watches.push(api.watch(&parameters, "0").await?.boxed());
     }
     api.create(&PostParams::default(), &map("a", "x")).await?;
     for mut watch in watches {
-        ensure!(matches!(watch.try_next().await?, Some(WatchEvent::Added(_))));
+        let event = watch.try_next().await?;
+        ensure!(matches!(event, Some(WatchEvent::Added(_))), "{event:?}");
     }
     cluster.stop().await;
     Ok(())

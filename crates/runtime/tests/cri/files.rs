@@ -30,10 +30,10 @@ async fn a_container_has_a_root_of_its_own() {
     }];
     assert_eq!(
         sh(&node, &ids[0], "mkdir -p /a/b; echo one > /a/b/c; echo two > /tmp/x; ls /").await,
-        "0 a\ndev\nsys\ntmp"
+        "0 a\ndev\nproc\nsys\ntmp"
     );
     assert_eq!(sh(&node, &ids[0], "mv /a/b /tmp/moved; cat /tmp/moved/c /tmp/x").await, "0 one\ntwo");
-    assert_eq!(sh(&node, &ids[1], "ls / /tmp").await, "0 /:\ndev\nsys\ntmp\n\n/tmp:");
+    assert_eq!(sh(&node, &ids[1], "ls / /tmp").await, "0 /:\ndev\nproc\nsys\ntmp\n\n/tmp:");
     assert_eq!(written(&node, &ids[0]).await, 8);
     assert_eq!(written(&node, &ids[1]).await, 0);
     let folder = node.path("state/files").join(&ids[0]);

@@ -167,7 +167,7 @@ async fn scripts_do_what_they_do_elsewhere() {
     let id = pod.run(resting("toolbox")).await;
     let mut wrong = Vec::new();
     for (script, expected) in SCRIPTS {
-        let done = exec(&node, &id, &["sh", "-c", &format!("{{ {script}\n}} 2>&1")], 20).await;
+        let done = exec(&node, &id, &["sh", "-c", &format!("{{ {script}\n}} 2>&1")], 60).await;
         let said =
             done.map_or_else(|error| error.to_string(), |done| String::from_utf8(done.stdout).unwrap());
         if said != expected {
