@@ -7,6 +7,7 @@ pub mod action;
 pub mod admission;
 pub mod controllers;
 pub mod flow;
+pub mod gateway;
 pub mod health_check;
 pub mod kubelet;
 pub mod networkpolicy;

@@ -1,0 +1,12 @@
+//! The HTTP front door: from Ingresses and the objects of the Gateway API to the table that each node's gateway
+//! routes by. Controllers make the objects' statuses with the same functions, so the two cannot disagree.
+
+pub mod nodes;
+pub mod table;
+
+/// The namespace of what controllers and gateways hand each other.
+pub const NAMESPACE: &str = "coracle-gateway";
+/// `spec.controller` of our IngressClasses, and `spec.controllerName` of our GatewayClasses.
+pub const CONTROLLER: &str = "coracle.dev/gateway";
+/// Name of the IngressClass and the GatewayClass that come with the gateway.
+pub const CLASS: &str = "coracle";

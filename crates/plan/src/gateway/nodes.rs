@@ -1,0 +1,73 @@
+//! Which nodes run a gateway, and at which ports. Each gateway says so in an annotation of its Node, and the
+//! statuses of Ingresses and Gateways are made from these.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Node;
+
+/// On a Node that runs a gateway: its [`OpenPorts`], such as `80=8080,443=8443,9000=`.
+pub const PORTS: &str = "gateway.coracle.dev/ports";
+
+/// For each port that routes ask for, the port of the host that serves it; `None` where none could be opened.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OpenPorts(pub BTreeMap<u16, Option<u16>>);
+
+/// A Ready node that runs a gateway.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GatewayNode {
+    /// Its external address, or else its internal one.
+    pub address: IpAddr,
+    /// What its gateway has open.
+    pub ports: OpenPorts,
+}
+
+impl GatewayNode {
+    /// `None` for a node that has no gateway or no address, or is not Ready.
+    pub fn of(node: &Node) -> Option<Self> {
+        let ports = OpenPorts::parse(node.metadata.annotations.as_ref()?.get(PORTS)?);
+        let status = node.status.as_ref()?;
+        status.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "True")?;
+        let address = ["ExternalIP", "InternalIP"].into_iter().find_map(|type_| {
+            status.addresses.iter().flatten().find(|it| it.type_ == type_)?.address.parse().ok()
+        })?;
+        Some(Self { address, ports })
+    }
+}
+
+impl OpenPorts {
+    /// Entries that are no ports are left out.
+    pub fn parse(text: &str) -> Self {
+        let entry = |entry: &str| {
+            let (asked, open) = entry.split_once('=')?;
+            Some((asked.parse().ok()?, open.parse().ok()))
+        };
+        Self(text.split(',').filter_map(entry).collect())
+    }
+}
+
+impl fmt::Display for OpenPorts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (asked, open)) in self.0.iter().enumerate() {
+            write!(f, "{}{asked}=", if index == 0 { "" } else { "," })?;
+            if let Some(open) = open {
+                write!(f, "{open}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_read_as_they_are_written() {
+        for text in ["", "80=8080", "80=80,443=8443,9000="] {
+            assert_eq!(OpenPorts::parse(text).to_string(), text);
+        }
+        assert_eq!(OpenPorts::parse("x=1,80,70000=1,443=443").to_string(), "443=443");
+    }
+}
