@@ -28,6 +28,19 @@ pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::Li
     }
 }
 
+/// Whether a context has a group but no user, which runtimes refuse.
+pub(crate) fn lacks_user(context: &cri::LinuxContainerSecurityContext) -> bool {
+    context.run_as_group.is_some() && context.run_as_user.is_none()
+}
+
+/// Fills in the user of the image: its number, else its name, else root.
+pub(crate) fn set_image_user(context: &mut cri::LinuxContainerSecurityContext, image: cri::Image) {
+    context.run_as_user = image.uid.or_else(|| image.username.is_empty().then(cri::Int64Value::default));
+    if context.run_as_user.is_none() {
+        context.run_as_username = image.username;
+    }
+}
+
 /// What CRI has no fields for: that the programs are not to be root, and the group of the pod's volumes.
 pub(crate) fn annotations(spec: &PodSpec, container: &Container) -> Vec<(String, String)> {
     let (own, of_pod) = contexts(spec, container);
@@ -59,6 +72,23 @@ fn contexts(spec: &PodSpec, container: &Container) -> (SecurityContext, PodSecur
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_group_alone_gets_the_user_of_the_image() {
+        let id = |value| cri::Int64Value { value };
+        for (uid, name, expected) in
+            [(Some(7), "", (Some(7), "")), (None, "www", (None, "www")), (None, "", (Some(0), ""))]
+        {
+            let mut context =
+                cri::LinuxContainerSecurityContext { run_as_group: Some(id(5)), ..Default::default() };
+            assert!(lacks_user(&context));
+            set_image_user(
+                &mut context,
+                cri::Image { uid: uid.map(id), username: name.to_owned(), ..Default::default() },
+            );
+            assert_eq!((context.run_as_user.map(|id| id.value), context.run_as_username.as_str()), expected);
+        }
+    }
 
     #[test]
     fn the_container_speaks_before_its_pod() {

@@ -5,6 +5,7 @@ use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::Image;
 
 use crate::files::{Credentials, read_of_image};
+use crate::spec::SpecError;
 
 /// Whoever is nobody in particular, as Linux has it.
 const NOBODY: u32 = 65_534;
@@ -18,7 +19,9 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Self {
+    /// # Errors
+    /// For a group without a user, as CRI demands.
+    pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
         let image_owner = of_user(&image.run.user, image);
@@ -32,11 +35,14 @@ impl Identity {
             (user, group) = (NOBODY, NOBODY);
         }
         if let Some(given) = security.and_then(|security| security.run_as_group.as_ref()) {
+            if named.is_none() && security.is_some_and(|security| security.run_as_user.is_none()) {
+                return Err(SpecError::GroupWithoutUser);
+            }
             group = number(given.value);
         }
         let groups =
             security.map(|security| security.supplemental_groups.iter().map(|id| number(*id)).collect());
-        Self { credentials: Credentials { user, group, groups: groups.unwrap_or_default() }, image_owner }
+        Ok(Self { credentials: Credentials { user, group, groups: groups.unwrap_or_default() }, image_owner })
     }
 }
 
@@ -107,7 +113,8 @@ mod tests {
             let linux = LinuxContainerConfig { security_context: Some(security), ..Default::default() };
             let annotations = non_root.then(|| (NON_ROOT.to_owned(), String::new())).into_iter().collect();
             let config = ContainerConfig { linux: Some(linux), annotations, ..Default::default() };
-            let Credentials { user, group, groups } = Identity::new(&config, &image(user)).credentials;
+            let Credentials { user, group, groups } =
+                Identity::new(&config, &image(user)).unwrap().credentials;
             assert_eq!(groups, [7]);
             (user, group)
         };

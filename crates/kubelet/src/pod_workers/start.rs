@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coracle_client::events::Type;
+use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_plan::kubelet::admission;
 use coracle_plan::kubelet::env::{EnvInput, environment, expand_all, visible_services};
 use coracle_plan::kubelet::field::Addresses;
@@ -22,6 +23,7 @@ use crate::hooks;
 use crate::hosts_file;
 use crate::identity;
 use crate::pods::PodEntry;
+use crate::security;
 use crate::termination_message;
 use crate::volumes::{self, MountInput};
 
@@ -85,7 +87,8 @@ pub(super) async fn create(
         own_files: message.into_iter().chain(hosts).collect(),
         environment,
     };
-    let config = convert::container_config(&entry.id, spec, container, input);
+    let mut config = convert::container_config(&entry.id, spec, container, input);
+    default_user(workers, &mut config).await.map_err(config_error)?;
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);
     let sandbox_id = sandbox.id.clone();
@@ -96,6 +99,19 @@ pub(super) async fn create(
     })?;
     workers.events.pod_event(&entry.id, state.path_of(name), Type::Normal, "Created", "Container created");
     scratch.made.insert(name.to_owned(), id);
+    Ok(())
+}
+
+/// Gives a container that names a group but no user the user of its image.
+async fn default_user(workers: &PodWorkers, config: &mut ContainerConfig) -> Result<(), String> {
+    let context = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
+    let (Some(context), Some(image)) =
+        (context.filter(|context| security::lacks_user(context)), &config.image)
+    else {
+        return Ok(());
+    };
+    let found = workers.runtime.image_status(&image.image).await.map_err(|error| error.to_string())?;
+    security::set_image_user(context, found.ok_or_else(|| format!("image {} is gone", image.image))?);
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::node::Result;
+use super::path::is_within;
 use super::permissions::Permissions;
 use super::tree::{self, Contents, Tree};
 
@@ -16,6 +17,24 @@ pub(crate) struct Generated(Box<dyn Fn() -> Texts + Send + Sync>);
 impl Generated {
     pub(super) fn new(texts: impl Fn() -> Texts + Send + Sync + 'static) -> Self {
         Self(Box::new(texts))
+    }
+
+    /// The same, mounted `at`, with its `masked` files empty and without the files of its masked directories.
+    pub(super) fn masked(self, at: &'static str, masked: Vec<String>) -> Self {
+        if masked.is_empty() {
+            return self;
+        }
+        Self::new(move || {
+            let mut texts = (self.0)();
+            texts.retain_mut(|(name, text)| {
+                let path = format!("{at}/{name}");
+                if masked.contains(&path) {
+                    text.clear();
+                }
+                !masked.iter().any(|mask| *mask != path && is_within(&path, mask))
+            });
+            texts
+        })
     }
 
     /// The directory as it is now.

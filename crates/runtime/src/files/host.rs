@@ -44,6 +44,8 @@ pub(super) enum Source {
     Directory(PathBuf),
     /// That of a file.
     File(PathBuf),
+    /// A directory of another mount, or with a name a file in it.
+    Opened(Arc<fs::File>, Option<String>),
     /// A file in memory.
     Text(Arc<tree::File>),
     Device(Device),
@@ -57,6 +59,7 @@ pub(super) enum Source {
 }
 
 /// A mount in a directory of the host: names are looked up here before they are there.
+#[derive(Clone)]
 struct Inner {
     directory: Identity,
     name: String,
@@ -70,7 +73,7 @@ impl Mount {
 
     pub(super) fn kind(&self) -> DescriptorType {
         match self.source {
-            Source::File(_) | Source::Text(_) => DescriptorType::RegularFile,
+            Source::File(_) | Source::Text(_) | Source::Opened(_, Some(_)) => DescriptorType::RegularFile,
             Source::Device(_) => DescriptorType::CharacterDevice,
             _ => DescriptorType::Directory,
         }
@@ -95,6 +98,13 @@ impl Mount {
                 let parent =
                     Directory { mount: mount(), at: Arc::new(open_directory(parent)?), is_top: false };
                 parent.step(name)?.ok_or(ErrorCode::NoEntry)
+            }
+            Source::Opened(at, name) => {
+                let directory = Directory { mount: mount(), at: Arc::clone(at), is_top: false };
+                match name {
+                    Some(name) => directory.step(name)?.ok_or(ErrorCode::NoEntry),
+                    None => Ok(FileNode::Directory(node::Directory::Host(directory))),
+                }
             }
             Source::Text(file) => Ok(FileNode::File(node::File::Tree(Arc::clone(file), self.writable))),
             Source::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
@@ -178,6 +188,13 @@ impl Directory {
         self.mount.writable
     }
 
+    /// A read-only mount of this directory, or of the `file` in it. What is mounted below stays.
+    pub(super) fn read_only(&self, file: Option<String>) -> Arc<Mount> {
+        let mount = Mount::new(Source::Opened(Arc::clone(&self.at), file), false, self.mount.group);
+        mount.inner.write().clone_from(&self.mount.inner.read());
+        mount
+    }
+
     pub(super) fn look_up(&self, name: &str) -> Result<Option<FileNode>> {
         match self.mounted(name)? {
             Some(mount) => mount.enter().map(Some),
@@ -212,7 +229,7 @@ impl Directory {
             return Ok(None);
         }
         let here = self.identity()?;
-        let found = inner.iter().find(|inner| inner.name == name && inner.directory == here);
+        let found = inner.iter().rfind(|inner| inner.name == name && inner.directory == here);
         Ok(found.map(|inner| Arc::clone(&inner.mount)))
     }
 
@@ -366,6 +383,11 @@ pub(super) struct File {
 impl File {
     pub(super) fn is_writable(&self) -> bool {
         self.parent.is_writable()
+    }
+
+    /// A read-only mount of this file.
+    pub(super) fn read_only(&self) -> Arc<Mount> {
+        self.parent.read_only(Some(self.name.clone()))
     }
 
     pub(super) fn stat(&self) -> DescriptorStat {

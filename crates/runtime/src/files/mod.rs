@@ -29,6 +29,7 @@ mod path;
 mod permissions;
 pub(crate) mod proc;
 mod quota;
+mod restrictions;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -57,8 +58,10 @@ use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, Open, Result as FileResult};
 pub(crate) use operations::{Names, Opened, hash};
 pub(crate) use path::{Base, PATH_BYTES_MAX};
-use path::{find, make_directories};
+use path::{find, is_within, make_directories};
 pub(crate) use permissions::{Credentials, Permissions};
+use proc::MountTable;
+pub(crate) use restrictions::Restrictions;
 use tree::{Contents, Tree};
 
 /// Files and directories that the instances of one container may have open at a time, since each may be
@@ -81,6 +84,9 @@ struct Inner {
     writable: bool,
     /// Directories of the host that guests can write to, by their real paths.
     written: Vec<PathBuf>,
+    mounts: Arc<MountTable>,
+    /// The masked paths that concern `/sys/fs/cgroup`, which is mounted last.
+    cgroup_masks: Vec<String>,
     turns: Arc<Semaphore>,
     credentials: Arc<Credentials>,
     /// Of the pod.
@@ -100,6 +106,9 @@ pub(crate) struct Layout<'a> {
     /// Directories that must be there, by absolute paths.
     pub(crate) directories: &'a [&'a str],
     pub(crate) mounts: Vec<MountPoint>,
+    pub(crate) restrictions: Restrictions<'a>,
+    /// The kernel parameters that the pod sets.
+    pub(crate) sysctls: HashMap<String, String>,
     /// The pod's volumes in memory.
     pub(crate) volumes: Arc<Volumes>,
     /// Who the container's programs are.
@@ -159,23 +168,37 @@ impl Root {
             let failed = |why| MountFailed { at: at.to_owned(), why };
             mount(&root, at, What::Device(device), true, None).map_err(failed)?;
         }
+        let table = MountTable::new(writable);
+        let has_own_proc = mounts.iter().any(|mount| is_within(&mount.at, proc::PATH));
+        if !has_own_proc {
+            let directory = proc::directory(Arc::clone(&table), layout.sysctls);
+            let directory = directory.masked(proc::PATH, layout.restrictions.masks_of(proc::PATH));
+            mount(&root, proc::PATH, What::Generated(directory), false, None)
+                .map_err(|why| MountFailed { at: proc::PATH.to_owned(), why })?;
+            table.add(proc::PATH.to_owned(), "proc", false);
+        }
         let mut written = Vec::new();
         for MountPoint { at, what, writable, group } in mounts {
             if let (true, What::Directory(path)) = (writable, &what) {
                 written.push(path.clone());
             }
-            mount(&root, &at, what, writable, group).map_err(|why| MountFailed { at, why })?;
+            let file_system = proc::file_system(&what);
+            mount(&root, &at, what, writable, group).map_err(|why| MountFailed { at: at.clone(), why })?;
+            table.add(at, file_system, writable);
         }
         for at in directories {
             let failed = |why| MountFailed { at: (*at).to_owned(), why };
             make_directories(&root, at).map_err(failed)?;
         }
         make_temporary(&root).map_err(|why| MountFailed { at: TEMPORARY.to_owned(), why })?;
+        layout.restrictions.apply(&root, (!has_own_proc).then_some(proc::PATH))?;
         let (turns, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
         Ok(Self(Arc::new(Inner {
             top: Some(top),
             writable,
             written,
+            mounts: table,
+            cgroup_masks: layout.restrictions.masks_of(cgroup::PATH),
             turns,
             credentials,
             volumes,
@@ -216,7 +239,10 @@ impl Root {
         if find(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some()) {
             return Ok(());
         }
-        mount(&root, cgroup::PATH, What::Generated(cgroup::directory(account)), false, None)
+        let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.cgroup_masks.clone());
+        mount(&root, cgroup::PATH, What::Generated(directory), false, None)?;
+        self.0.mounts.add(cgroup::PATH.to_owned(), "cgroup2", false);
+        Ok(())
     }
 
     /// Bytes that the container has written outside of its volumes.

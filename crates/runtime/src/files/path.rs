@@ -146,6 +146,11 @@ pub(super) fn make_directories(root: &Directory, path: &str) -> Result<Directory
     Ok(directory)
 }
 
+/// Whether `path` is `directory` or lies below it. Both are absolute, and no link is followed.
+pub(super) fn is_within(path: &str, directory: &str) -> bool {
+    path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// Checks what a link may say, too.
 pub(super) fn check_path(path: &str) -> Result<()> {
     match path {

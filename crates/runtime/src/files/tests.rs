@@ -33,6 +33,8 @@ impl Host {
             writable,
             directories,
             mounts,
+            restrictions: Restrictions::default(),
+            sysctls: HashMap::new(),
             volumes: Arc::default(),
             credentials: Credentials::default(),
             image_owner: (0, 0),

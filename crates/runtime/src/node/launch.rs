@@ -10,7 +10,7 @@ use coracle_images::{Image, ImageInfo, ReadError};
 
 use super::{Container, Node, NodeError, Sandbox};
 use crate::dns;
-use crate::files::{Layout, Root, proc};
+use crate::files::{Layout, Restrictions, Root};
 use crate::identity::Identity;
 use crate::image::{self, Start};
 use crate::mounts::{Sources, ephemeral_bytes};
@@ -102,8 +102,11 @@ impl Node {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let writable = !security.is_some_and(|security| security.readonly_rootfs);
         let sysctls = sandbox.config.linux.as_ref().map(|linux| &linux.sysctls);
-        mounts.extend(proc::mount(&mounts, writable, sysctls));
-        let Identity { credentials, image_owner } = Identity::new(config, image);
+        let restrictions = security.map(|security| Restrictions {
+            masked: &security.masked_paths,
+            read_only: &security.readonly_paths,
+        });
+        let Identity { credentials, image_owner } = Identity::new(config, image)?;
         let layout = Layout {
             image: image.root.clone(),
             folder: &folder,
@@ -111,6 +114,8 @@ impl Node {
             writable,
             directories: &[&config.working_dir],
             mounts,
+            restrictions: restrictions.unwrap_or_default(),
+            sysctls: sysctls.cloned().unwrap_or_default(),
             volumes: Arc::clone(&sandbox.volumes),
             credentials,
             image_owner,

@@ -7,7 +7,7 @@ mod signals;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
@@ -36,6 +36,8 @@ pub(crate) struct Process {
     pub(crate) account: Arc<Account>,
     /// Processor time that it has used.
     pub(crate) cpu: CpuTime,
+    /// Whether a program that it has started ran out of memory, and it has started none since.
+    pub(crate) child_oom_killed: AtomicBool,
     memory_bytes: AtomicU64,
 }
 
@@ -50,7 +52,8 @@ impl Process {
     ) -> Arc<Self> {
         let (cpu, memory_bytes) = (CpuTime::default(), AtomicU64::new(0));
         let started_at = SystemTime::now();
-        Arc::new(Self { id, parent, args, started_at, signals, account, cpu, memory_bytes })
+        let child_oom_killed = AtomicBool::new(false);
+        Arc::new(Self { id, parent, args, started_at, signals, account, cpu, child_oom_killed, memory_bytes })
     }
 
     /// Memory of its instances, in bytes.
@@ -94,6 +97,9 @@ impl Processes {
         let mut table = self.0.lock();
         if table.by_id.len() > PROCESSES_MAX {
             return None;
+        }
+        if let Some(parent) = table.by_id.get(&parent) {
+            parent.child_oom_killed.store(false, Ordering::Relaxed);
         }
         let process = Process::new(table.next, parent, args, signals, account);
         // A container does not start four thousand million programs; if it does, numbers begin again.

@@ -39,6 +39,8 @@ pub(crate) enum SpecError {
     Privileged,
     #[error("the capability {0} is one of Linux processes: a WebAssembly container cannot have it")]
     Capability(String),
+    #[error("run_as_group is set, but neither run_as_user nor run_as_username")]
+    GroupWithoutUser,
     #[error("mount path {0:?} is not an absolute path below the root without '..'")]
     MountPath(String),
     #[error("cannot mount {what}: {problem}")]

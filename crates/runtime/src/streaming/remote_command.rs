@@ -25,6 +25,8 @@ use crate::workload::Workload;
 
 /// How long a client may take to open its streams.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first version in which a client with a terminal opens a stream for the window's size.
+const RESIZE_VERSION: u8 = 3;
 /// The first version in which the outcome is told as a Status.
 const STATUS_VERSION: u8 = 4;
 /// The version that kubectl speaks over WebSockets.
@@ -84,7 +86,7 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     let Framing::WebSocket { base64 } = agreed.framing else {
         let (mut streams, work) = spdy::serve(io);
         let session = async move {
-            match timeout(STREAMS_TIMEOUT, gather(&mut streams, wanted)).await {
+            match timeout(STREAMS_TIMEOUT, gather(&mut streams, version, wanted)).await {
                 Ok(Some(client)) => join(client, version, wanted, target).await,
                 _ => tracing::debug!("a client did not open its streams"),
             }
@@ -138,20 +140,24 @@ pub(super) async fn until_both_end<E: std::error::Error>(
 }
 
 /// Waits for the streams that a SPDY client opens, each named by a header.
-async fn gather(streams: &mut spdy::Streams, wanted: RequestedStreams) -> Option<Client> {
+/// A program must not start before the last: if it ended at once, the client would wait in vain to open the rest.
+async fn gather(streams: &mut spdy::Streams, version: u8, wanted: RequestedStreams) -> Option<Client> {
     let (mut stdin, mut stdout, mut stderr, mut error) = (None, None, None, None);
     let mut all = Vec::new();
-    let expected =
-        1 + [wanted.stdin, wanted.stdout, wanted.stderr].into_iter().filter(|wanted| *wanted).count();
-    while all.len() < expected {
+    let expected = 1 + [wanted.stdin, wanted.stdout, wanted.stderr].into_iter().filter(|is| *is).count();
+    let mut awaits_resize = wanted.tty && version >= RESIZE_VERSION;
+    while all.len() < expected || awaits_resize {
         let stream = streams.next().await?;
         match stream.header("streamtype") {
             "stdin" => stdin = Some(stream.input.clone()),
             "stdout" => stdout = Some(stream.output.clone()),
             "stderr" => stderr = Some(stream.output.clone()),
             "error" => error = Some(stream.output.clone()),
-            // The window's size.
-            _ => continue,
+            other => {
+                // Dropped, so that the sizes are discarded.
+                awaits_resize &= other != "resize";
+                continue;
+            }
         }
         all.push(stream);
     }
@@ -324,6 +330,24 @@ fn status(code: i32) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn with_a_terminal_the_resize_stream_is_awaited() {
+        for (version, tty, opened, is_complete) in [
+            (4, true, &["error", "stdout"][..], false),
+            (4, true, &["error", "stdout", "resize"], true),
+            (2, true, &["error", "stdout"], true),
+            (4, false, &["error", "stdout"], true),
+        ] {
+            let (mut client, mut streams, _work) = spdy::tests::connect();
+            for (id, name) in (1..).step_by(2).zip(opened) {
+                client.open(id, &[("streamtype", name)]).await;
+            }
+            let wanted = RequestedStreams { stdout: true, tty, ..Default::default() };
+            let gathered = timeout(STREAMS_TIMEOUT, gather(&mut streams, version, wanted)).await;
+            assert_eq!(matches!(gathered, Ok(Some(_))), is_complete, "{version} {tty} {opened:?}");
+        }
+    }
 
     #[test]
     fn the_outcome_by_version() {

@@ -7,6 +7,7 @@ mod server;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use coracle_images::Image;
 use coracle_network::{Bound, Listener, PodNet};
@@ -278,8 +279,14 @@ impl Workload {
             account.count_oom_kill();
         }
         // A shell ends with the exit code of its last command.
-        let passes_it_on = exit.code == KILLED && account.oom_kills() > 0;
-        if was_denied || passes_it_on { Exit::out_of_memory(account.memory_limit()) } else { exit }
+        let passes_it_on = exit.code == KILLED && call.process.child_oom_killed.load(Ordering::Relaxed);
+        if !was_denied && !passes_it_on {
+            return exit;
+        }
+        if let Some(parent) = self.processes.get(call.process.parent) {
+            parent.child_oom_killed.store(true, Ordering::Relaxed);
+        }
+        Exit::out_of_memory(account.memory_limit())
     }
 }
 

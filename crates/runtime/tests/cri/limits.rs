@@ -26,8 +26,13 @@ async fn a_shell_that_ends_with_its_command_is_oom_killed_too() {
     let node = Node::start().await;
     let hog = "dd if=/dev/zero of=/dev/null bs=20M";
     let survivor = format!("{hog}; cat /sys/fs/cgroup/memory.events; exit 1");
-    for (name, script, expected) in [("ends", hog, (137, "OOMKilled")), ("survives", &survivor, (1, "Error"))]
-    {
+    let (nested, later) = (format!("sh -c '{hog}'"), format!("{hog}; /bin/sh -c 'exit 137'"));
+    for (name, script, expected) in [
+        ("ends", hog, (137, "OOMKilled")),
+        ("nested", &nested, (137, "OOMKilled")),
+        ("survives", &survivor, (1, "Error")),
+        ("fails-later", &later, (137, "Error")),
+    ] {
         let pod = node.sandbox(name).await;
         let status =
             pod.complete(with_memory_limit(container("toolbox", &["sh", "-c", script]), 15 * MEBIBYTE)).await;

@@ -86,3 +86,50 @@ async fn limits_are_files_that_follow_them() {
     node.runtime.clone().update_container_resources(request).await.unwrap();
     assert_eq!(says(&node, &id, script).await, "134217728\n50000 100000\n");
 }
+
+fn secured(mut config: ContainerConfig, security: LinuxContainerSecurityContext) -> ContainerConfig {
+    config.linux.get_or_insert_default().security_context = Some(security);
+    config
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_without_a_user_is_refused() {
+    let node = Node::start().await;
+    let run_as_group = Some(Int64Value { value: 50 });
+    let config =
+        secured(resting("toolbox"), LinuxContainerSecurityContext { run_as_group, ..Default::default() });
+    let refused = node.sandbox("p").await.create(config).await.unwrap_err();
+    assert!(refused.message().contains("run_as_group"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paths_are_masked_and_read_only() {
+    let node = Node::start().await;
+    let data = node.path("data");
+    for directory in ["hidden", "kept"] {
+        std::fs::create_dir_all(data.join(directory)).unwrap();
+    }
+    for file in ["secret", "fixed", "hidden/file", "kept/file"] {
+        std::fs::write(data.join(file), "text").unwrap();
+    }
+    let paths = |text: &str| text.split(' ').map(str::to_owned).collect();
+    let security = LinuxContainerSecurityContext {
+        masked_paths: paths(
+            "/data/secret /data/hidden /proc/kcore /proc/mounts /sys/firmware /sys/fs/cgroup/memory.max",
+        ),
+        readonly_paths: paths("/tmp /data/kept /data/fixed /proc/sys /nowhere"),
+        ..Default::default()
+    };
+    let pod = node.sandbox("p").await;
+    let id = pod.run(secured(with_mount(resting("toolbox"), &data, "/data", false), security)).await;
+    for (script, expected) in [
+        ("cat /data/secret /proc/mounts /sys/fs/cgroup/memory.max; ls /data/hidden", ""),
+        ("cat /data/kept/file /data/fixed; touch /data/new /new", "texttext"),
+        ("grep -c -e '^proc /proc ' -e '^cgroup2 ' -e '^hostfs /data ' /proc/self/mounts", "3\n"),
+        ("touch /tmp/a", "touch: /tmp/a: Read-only file system\n"),
+        ("touch /data/kept/a", "touch: /data/kept/a: Read-only file system\n"),
+        ("cp /data/kept/file /data/fixed 2>&1 | grep -c Read-only", "1\n"),
+    ] {
+        assert_eq!(says(&node, &id, script).await, expected, "{script}");
+    }
+}

@@ -223,4 +223,4 @@ async fn write<W: AsyncWrite + Unpin>(
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

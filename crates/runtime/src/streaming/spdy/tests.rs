@@ -4,13 +4,13 @@ use super::*;
 use bytes::Bytes;
 use tokio::io::DuplexStream;
 
-struct Client {
+pub(crate) struct Client {
     io: DuplexStream,
     blocks: headers::Writer,
 }
 
 impl Client {
-    async fn open(&mut self, stream: u32, headers: &[(&str, &str)]) {
+    pub(crate) async fn open(&mut self, stream: u32, headers: &[(&str, &str)]) {
         let block = self.blocks.write(headers);
         let mut frame = 0x8003_0001_u32.to_be_bytes().to_vec();
         frame.extend((block.len() as u32 + 10).to_be_bytes());
@@ -37,7 +37,7 @@ impl Client {
     }
 }
 
-fn connect() -> (Client, Streams, tokio::task::JoinHandle<Result<(), Broken>>) {
+pub(in crate::streaming) fn connect() -> (Client, Streams, tokio::task::JoinHandle<Result<(), Broken>>) {
     let (near, far) = tokio::io::duplex(256);
     let (streams, work) = serve(far);
     (Client { io: near, blocks: headers::Writer::new() }, streams, tokio::spawn(work))

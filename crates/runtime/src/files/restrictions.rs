@@ -1,0 +1,87 @@
+//! CRI's `masked_paths` and `readonly_paths`. As with runc, a masked file reads as `/dev/null`, a masked directory is empty
+//! and read-only, mounts below a read-only path keep their mode, and a path that leads nowhere is skipped.
+//!
+//! A kubelet sends the same dozen paths in `/proc` for every container. Those cost no look-up: generated directories
+//! are read-only anyway, and apply their masks when they are read.
+
+use std::sync::Arc;
+
+use super::MountFailed;
+use super::device::Device;
+use super::host::{Mount, Source};
+use super::node::{Directory, File, FileNode, Result};
+use super::path::{Base, find, is_within};
+use super::permissions::Permissions;
+use super::tree::{Contents, Tree};
+use super::types::ErrorCode;
+
+/// Absolute paths that a container may not read, or not write.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Restrictions<'a> {
+    pub(crate) masked: &'a [String],
+    pub(crate) read_only: &'a [String],
+}
+
+impl Restrictions<'_> {
+    /// Mounts over each path that exists, except for those in the `generated` directory.
+    pub(super) fn apply(
+        self,
+        root: &Directory,
+        generated: Option<&str>,
+    ) -> std::result::Result<(), MountFailed> {
+        let read_only = self.read_only.iter().map(|path| (path, read_only as Cover));
+        let masked = self.masked.iter().map(|path| (path, masked as Cover));
+        for (path, cover) in read_only.chain(masked) {
+            if !generated.is_some_and(|generated| is_within(path, generated)) {
+                mount_over(root, path, cover).map_err(|why| MountFailed { at: path.clone(), why })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The masks that hide `directory`, or something in it.
+    pub(super) fn masks_of(self, directory: &str) -> Vec<String> {
+        let masks = self.masked.iter().map(|mask| mask.trim_end_matches('/'));
+        let masks = masks.filter(|mask| is_within(mask, directory) || is_within(directory, mask));
+        masks.map(str::to_owned).collect()
+    }
+}
+
+/// Makes what takes the place of a file or directory; none leaves it as it is.
+type Cover = fn(FileNode) -> Option<Arc<Mount>>;
+
+fn mount_over(root: &Directory, path: &str, cover: Cover) -> Result<()> {
+    let found = match find(&Base::root(root.clone()), path.trim_matches('/'), true) {
+        Err(ErrorCode::NoEntry | ErrorCode::NotDirectory) => return Ok(()),
+        found => found?,
+    };
+    let Some(mount) = found.node.and_then(cover) else { return Ok(()) };
+    let (parent, name) = found.place.ok_or(ErrorCode::Invalid)?;
+    parent.mount(&name, mount)
+}
+
+fn masked(node: FileNode) -> Option<Arc<Mount>> {
+    match node {
+        FileNode::Directory(_) => {
+            let top = Tree::plant(Contents::Memory, 0, None, Permissions::of_root(0o555));
+            Some(Mount::new(Source::Tree { top, _image: None }, false, None))
+        }
+        FileNode::File(_) => Some(Mount::new(Source::Device(Device::Null), true, None)),
+        FileNode::Link(_) => None,
+    }
+}
+
+fn read_only(node: FileNode) -> Option<Arc<Mount>> {
+    if !node.is_writable() {
+        return None;
+    }
+    match node {
+        FileNode::Directory(Directory::Tree(top, _)) => {
+            Some(Mount::new(Source::Tree { top, _image: None }, false, None))
+        }
+        FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only(None)),
+        FileNode::File(File::Tree(file, _)) => Some(Mount::new(Source::Text(file), false, None)),
+        FileNode::File(File::Host(file)) => Some(file.read_only()),
+        FileNode::File(File::Device(_)) | FileNode::Link(_) => None,
+    }
+}
