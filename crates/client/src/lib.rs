@@ -5,7 +5,8 @@
 //! - [`informer`]: one shared, watched store per kind and process;
 //! - [`driver`]: the loop that every controller runs in: watch, de-duplicate, plan, apply;
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
-//! - [`leader`]: leader election on Leases.
+//! - [`leader`]: leader election on Leases;
+//! - [`load`]: how nodes report the load of Services that scale to zero.
 //!
 //! Architecture invariant: nothing here knows the API server's or the store's code. All of it
 //! also works against any other Kubernetes API server.
@@ -19,6 +20,7 @@ pub mod events;
 mod failover;
 pub mod informer;
 pub mod leader;
+pub mod load;
 
 pub use api_servers::ApiServers;
 pub use connect::{in_process, remote, remote_as, remote_over};

@@ -16,6 +16,7 @@ pub mod node_selector;
 pub mod object;
 pub mod rbac;
 pub mod reason;
+pub mod scale_to_zero;
 pub mod scheduler;
 pub mod services;
 pub mod storage;

@@ -1,7 +1,7 @@
 //! The default roles of single namespaces and who has them, in the form of [`super::roles`].
 //!
 //! They are for components that look at one namespace only: extension servers that ask whom to trust,
-//! controllers of bootstrap tokens, and those that elect a leader.
+//! controllers of bootstrap tokens, those that elect a leader, and nodes that report load.
 
 use coracle_plan::rbac::GROUP;
 
@@ -27,6 +27,8 @@ const ROLES: &[(&str, &str, &str)] = &[
         update | core | configmaps | cluster-info
         events",
     ),
+    // Nodes report the load of Services that scale to zero.
+    ("kube-public", "system:coracle:load-reporter", "create patch | coordination.k8s.io | leases"),
 ];
 
 const LEADER: &str = "\
@@ -85,6 +87,13 @@ const BINDINGS: &[Binding] = &[
         "system:controller:bootstrap-signer",
         &[],
         &["bootstrap-signer"],
+    ),
+    (
+        "kube-public",
+        "system:coracle:load-reporter",
+        "system:coracle:load-reporter",
+        &["system:kube-proxy"],
+        &[],
     ),
 ];
 

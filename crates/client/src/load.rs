@@ -1,0 +1,324 @@
+//! Load reports: how a node tells the scale-to-zero controller the concurrency of Services.
+//!
+//! A [`Reporter`] writes the peak concurrency of its active [`Gauge`]s to a Lease: at once when one becomes active or
+//! its load doubles, otherwise at most once a second. While none is active it has no timer and writes nothing.
+//! The format is in `coracle_plan::scale_to_zero`.
+//!
+//! State owned: the active gauges and what was last written. It never makes a request wait.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coracle_plan::scale_to_zero::{LOAD, REPORT_NAMESPACE, REPORT_TTL, REPORTER, encode_load};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::ObjectKey;
+
+/// The window over which a peak is taken.
+const WINDOW: Duration = Duration::from_secs(1);
+/// An unchanged report is renewed after this long, a third of its time to live.
+const RENEW_PERIOD: Duration = Duration::from_secs(REPORT_TTL.as_secs() / 3);
+/// The pause between two reports is this, plus [`PAUSE_PER_SERVICE`] for each Service in the last one. It bounds the
+/// bytes that a node writes per second.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_PER_SERVICE: Duration = Duration::from_micros(50);
+/// The pause after a failed write.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A write that takes longer is given up and retried.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of a node's name in the name of a Lease, which may have 253 in all. A longer one loses its end.
+const NODE_NAME_BYTES_MAX: usize = 200;
+
+/// Reports the load that one component of one node sees, for as long as a clone of it lives.
+#[derive(Debug, Clone)]
+pub struct Reporter {
+    shared: Arc<Shared>,
+    _task: Arc<AbortOnDropHandle<()>>,
+}
+
+/// Counts requests to one Service. Clones count together, and the reporter adds up gauges of the same Service.
+#[derive(Clone)]
+pub struct Gauge(Arc<Counter>);
+
+/// A request that counts as load until this is dropped.
+#[derive(Debug)]
+#[must_use = "the request ends when this is dropped"]
+pub struct InFlight(Gauge);
+
+#[derive(Debug, Default)]
+struct Shared {
+    active: Mutex<Vec<Gauge>>,
+    /// Asks for a report before the window ends.
+    urgent: Notify,
+}
+
+struct Counter {
+    service: ObjectKey,
+    reporter: Weak<Shared>,
+    current: AtomicU32,
+    /// The most since the window began.
+    peak: AtomicU32,
+    /// A concurrency above it is reported at once.
+    threshold: AtomicU32,
+    /// Whether it is in [`Shared::active`].
+    is_active: AtomicBool,
+}
+
+impl Reporter {
+    /// A reporter for `component`, such as `kube-proxy`, which must be a DNS label. Must be called inside a tokio runtime.
+    #[must_use]
+    pub fn new(client: kube::Client, component: &str, node: &str) -> Self {
+        let shared = Arc::new(Shared::default());
+        let node = node.get(..NODE_NAME_BYTES_MAX).unwrap_or(node).trim_end_matches('.');
+        let writer = Writer {
+            leases: Api::namespaced(client, REPORT_NAMESPACE),
+            component: component.to_owned(),
+            name: format!("load-{component}-{node}"),
+            written: Vec::new(),
+        };
+        let task = tokio::spawn(writer.run(Arc::clone(&shared)));
+        Self { shared, _task: Arc::new(AbortOnDropHandle::new(task)) }
+    }
+
+    /// A new gauge for a Service. The reporter does not hold it while it is idle.
+    #[must_use]
+    pub fn gauge(&self, service: ObjectKey) -> Gauge {
+        Gauge(Arc::new(Counter {
+            service,
+            reporter: Arc::downgrade(&self.shared),
+            current: AtomicU32::new(0),
+            peak: AtomicU32::new(0),
+            threshold: AtomicU32::new(0),
+            is_active: AtomicBool::new(false),
+        }))
+    }
+}
+
+impl Gauge {
+    /// Counts a request.
+    pub fn begin(&self) -> InFlight {
+        self.observe(self.0.current.fetch_add(1, SeqCst).saturating_add(1));
+        InFlight(self.clone())
+    }
+
+    /// Sets a concurrency that was counted elsewhere. It holds until the next call, so the last one must set zero.
+    /// Not for a gauge on which [`Self::begin`] is called.
+    pub fn set(&self, concurrency: u32) {
+        self.0.current.store(concurrency, SeqCst);
+        if concurrency > 0 {
+            self.observe(concurrency);
+        }
+    }
+
+    fn observe(&self, concurrency: u32) {
+        let counter = &*self.0;
+        if concurrency > counter.peak.load(SeqCst) {
+            counter.peak.fetch_max(concurrency, SeqCst);
+        }
+        if counter.is_active.load(SeqCst) && concurrency <= counter.threshold.load(SeqCst) {
+            return;
+        }
+        let Some(shared) = counter.reporter.upgrade() else { return };
+        // One wake-up is enough until the next sample.
+        counter.threshold.store(u32::MAX, SeqCst);
+        if !counter.is_active.swap(true, SeqCst) {
+            shared.active.lock().push(self.clone());
+        }
+        shared.urgent.notify_one();
+    }
+
+    /// The peak of the window, after which the next begins if it `ends_window`. `None` takes the gauge off the list.
+    fn sample(&self, ends_window: bool) -> Option<u32> {
+        let counter = &*self.0;
+        let peak = if ends_window { counter.peak.swap(0, SeqCst) } else { counter.peak.load(SeqCst) };
+        let current = counter.current.load(SeqCst);
+        counter.peak.fetch_max(current, SeqCst);
+        let peak = peak.max(current);
+        if peak > 0 || !ends_window {
+            counter.threshold.store(peak.max(1).saturating_mul(2), SeqCst);
+            return Some(peak.max(1));
+        }
+        counter.is_active.store(false, SeqCst);
+        // A request that began just now may still have found the gauge active.
+        let has_raced = counter.peak.load(SeqCst) > 0 && !counter.is_active.swap(true, SeqCst);
+        has_raced.then_some(1)
+    }
+}
+
+impl fmt::Debug for Gauge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Gauge({})", self.0.service)
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.0.current.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Shared {
+    /// The load by `namespace/name`.
+    fn sample(&self, ends_window: bool) -> BTreeMap<String, u32> {
+        let mut load = BTreeMap::<String, u32>::new();
+        self.active.lock().retain(|gauge| {
+            let Some(peak) = gauge.sample(ends_window) else { return false };
+            let sum = load.entry(gauge.0.service.to_string()).or_default();
+            *sum = sum.saturating_add(peak);
+            true
+        });
+        load
+    }
+}
+
+/// The task of a reporter.
+struct Writer {
+    leases: Api<Lease>,
+    component: String,
+    /// What the names of its Leases begin with.
+    name: String,
+    /// What each Lease says, and since when.
+    written: Vec<(String, Instant)>,
+}
+
+impl Writer {
+    async fn run(mut self, shared: Arc<Shared>) {
+        loop {
+            shared.urgent.notified().await;
+            self.report_until_idle(&shared).await;
+        }
+    }
+
+    async fn report_until_idle(&mut self, shared: &Shared) {
+        let mut window_end = Instant::now() + WINDOW;
+        let mut has_failed = false;
+        loop {
+            let ends_window = Instant::now() >= window_end;
+            if ends_window {
+                window_end = Instant::now() + WINDOW;
+            }
+            let load = shared.sample(ends_window);
+            if let Err(error) = self.write(&encode_load(&load)).await {
+                if !std::mem::replace(&mut has_failed, true) {
+                    tracing::warn!(%error, "load cannot be reported: workloads at zero do not wake for this node");
+                }
+                sleep(RETRY_PAUSE).await;
+                // The last report expires by itself.
+                if !load.is_empty() {
+                    continue;
+                }
+            }
+            if load.is_empty() {
+                self.written.clear();
+                return;
+            }
+            sleep(PAUSE_MIN + PAUSE_PER_SERVICE * u32::try_from(load.len()).unwrap_or(u32::MAX)).await;
+            // Either ends the wait.
+            let _ = timeout_at(window_end, shared.urgent.notified()).await;
+        }
+    }
+
+    /// Writes the pages that have changed or are due, and empties Leases that are no longer needed.
+    async fn write(&mut self, pages: &[String]) -> Result<(), String> {
+        for index in 0..pages.len().max(self.written.len()) {
+            let page = pages.get(index).map_or("", String::as_str);
+            let is_current =
+                |(text, since): &(String, Instant)| text == page && since.elapsed() < RENEW_PERIOD;
+            if self.written.get(index).is_some_and(is_current) {
+                continue;
+            }
+            self.apply(index, page).await?;
+            let written = (page.to_owned(), Instant::now());
+            match self.written.get_mut(index) {
+                Some(before) => *before = written,
+                None => self.written.push(written),
+            }
+        }
+        self.written.truncate(pages.len());
+        Ok(())
+    }
+
+    async fn apply(&self, index: usize, page: &str) -> Result<(), String> {
+        let name = format!("{}-{index}", self.name);
+        let lease = json!({
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {"name": name, "labels": {REPORTER: self.component}, "annotations": {LOAD: page}},
+            "spec": {"leaseDurationSeconds": REPORT_TTL.as_secs(), "renewTime": MicroTime(jiff::Timestamp::now())},
+        });
+        let (params, patch) = (PatchParams::apply(&self.component).force(), Patch::Apply(lease));
+        let answer = timeout(WRITE_TIMEOUT, self.leases.patch(&name, &params, &patch)).await;
+        answer.map_err(|error| error.to_string())?.map(drop).map_err(|error| crate::api_message(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http_body_util::BodyExt as _;
+    use kube::client::Body;
+    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+    use super::*;
+
+    /// A reporter, and the loads that it writes.
+    fn reporter() -> (Reporter, UnboundedReceiver<String>) {
+        let (sender, written) = unbounded_channel();
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            let sender = sender.clone();
+            async move {
+                let body = request.into_body().collect().await.unwrap().to_bytes();
+                let lease: Lease = serde_json::from_slice(&body).unwrap();
+                sender.send(lease.metadata.annotations.unwrap()[LOAD].clone()).unwrap();
+                Ok::<_, Infallible>(http::Response::new(Body::from(body)))
+            }
+        });
+        (Reporter::new(kube::Client::new(server, "default"), "test", "node"), written)
+    }
+
+    /// The next report, and after how many whole seconds it came.
+    async fn next(written: &mut UnboundedReceiver<String>) -> Option<(String, u64)> {
+        let began = Instant::now();
+        let load = timeout(REPORT_TTL, written.recv()).await.ok()??;
+        Some((load, (began.elapsed() + Duration::from_millis(100)).as_secs()))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_load_and_jumps_are_reported_at_once_and_idleness_costs_nothing() {
+        let (reporter, mut written) = reporter();
+        let gauge = reporter.gauge(ObjectKey::new("ns", "web"));
+        assert_eq!(next(&mut written).await, None);
+        let mut requests = vec![gauge.begin()];
+        assert_eq!(next(&mut written).await, Some(("ns/web=1".into(), 0)));
+        requests.extend((0..9).map(|_| gauge.begin()));
+        assert_eq!(next(&mut written).await, Some(("ns/web=10".into(), 0)));
+        requests.push(gauge.begin());
+        assert_eq!(next(&mut written).await, Some(("ns/web=11".into(), 1)));
+        assert_eq!(next(&mut written).await, Some(("ns/web=11".into(), RENEW_PERIOD.as_secs())));
+        drop(requests);
+        assert_eq!(next(&mut written).await, Some((String::new(), 2)));
+        assert_eq!(next(&mut written).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_requests_count_and_gauges_of_a_service_add_up() {
+        let (reporter, mut written) = reporter();
+        drop(reporter.gauge(ObjectKey::new("ns", "web")).begin());
+        reporter.gauge(ObjectKey::new("ns", "web")).set(4);
+        assert_eq!(next(&mut written).await, Some(("ns/web=5".into(), 0)));
+        assert_eq!(next(&mut written).await, Some(("ns/web=4".into(), 2)));
+    }
+}
