@@ -40,6 +40,8 @@ pub(crate) enum ExecError {
         "cannot execute {0:?}: the image has no program that can be executed, it only answers HTTP requests"
     )]
     NoProgram(String),
+    #[error("cannot execute {0:?}: its path is masked")]
+    Masked(String),
     #[error("{PROCESSES_MAX} commands are being executed in the container already")]
     TooMany,
     #[error("the command did not end within {0:?}")]
@@ -96,6 +98,9 @@ impl Workload {
         let path = spec.env.iter().rfind(|(name, _)| name == "PATH");
         let path = path.map_or(PATH_DEFAULT, |(_, path)| path.as_str());
         let module = self.image().program(name, path, spec.working_dir.as_deref().unwrap_or_default())?;
+        if self.files().is_masked(&module.path) {
+            return Err(ExecError::Masked(name.clone()));
+        }
         let program = self.host().program(self.images(), Source::new(module.digest, name)).await;
         let program = program.map_err(|source| ExecError::Unusable { command: name.clone(), source })?;
         match program.command {
@@ -204,9 +209,10 @@ impl From<ExecError> for SpawnError {
         match error {
             ExecError::NotFound(_) | ExecError::NoCommand => Self::NotFound,
             ExecError::TooMany => Self::TooMany,
-            ExecError::NoProgram(_) | ExecError::Unusable { .. } | ExecError::TimedOut(_) => {
-                Self::NotExecutable
-            }
+            ExecError::NoProgram(_)
+            | ExecError::Masked(_)
+            | ExecError::Unusable { .. }
+            | ExecError::TimedOut(_) => Self::NotExecutable,
         }
     }
 }

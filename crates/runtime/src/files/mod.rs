@@ -85,8 +85,8 @@ struct Inner {
     /// Directories of the host that guests can write to, by their real paths.
     written: Vec<PathBuf>,
     mounts: Arc<MountTable>,
-    /// The masked paths that concern `/sys/fs/cgroup`, which is mounted last.
-    cgroup_masks: Vec<String>,
+    /// The masked paths outside of `/proc`, for what is not looked up here: programs, and `/sys/fs/cgroup` at first.
+    masks: Vec<String>,
     turns: Arc<Semaphore>,
     credentials: Arc<Credentials>,
     /// Of the pod.
@@ -172,7 +172,8 @@ impl Root {
         let has_own_proc = mounts.iter().any(|mount| is_within(&mount.at, proc::PATH));
         if !has_own_proc {
             let directory = proc::directory(Arc::clone(&table), layout.sysctls);
-            let directory = directory.masked(proc::PATH, layout.restrictions.masks_of(proc::PATH));
+            let directory =
+                directory.masked(proc::PATH, layout.restrictions.masks(|mask| is_within(mask, proc::PATH)));
             mount(&root, proc::PATH, What::Generated(directory), false, None)
                 .map_err(|why| MountFailed { at: proc::PATH.to_owned(), why })?;
             table.add(proc::PATH.to_owned(), "proc", false);
@@ -198,7 +199,7 @@ impl Root {
             writable,
             written,
             mounts: table,
-            cgroup_masks: layout.restrictions.masks_of(cgroup::PATH),
+            masks: layout.restrictions.masks(|mask| !is_within(mask, proc::PATH)),
             turns,
             credentials,
             volumes,
@@ -239,10 +240,15 @@ impl Root {
         if find(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some()) {
             return Ok(());
         }
-        let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.cgroup_masks.clone());
+        let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.masks.clone());
         mount(&root, cgroup::PATH, What::Generated(directory), false, None)?;
         self.0.mounts.add(cgroup::PATH.to_owned(), "cgroup2", false);
         Ok(())
+    }
+
+    /// Whether an absolute path is masked, or lies in a directory that is.
+    pub(crate) fn is_masked(&self, path: &str) -> bool {
+        self.0.masks.iter().any(|mask| is_within(path, mask))
     }
 
     /// Bytes that the container has written outside of its volumes.

@@ -39,11 +39,10 @@ impl Restrictions<'_> {
         Ok(())
     }
 
-    /// The masks that hide `directory`, or something in it.
-    pub(super) fn masks_of(self, directory: &str) -> Vec<String> {
+    /// The masked paths that are wanted.
+    pub(super) fn masks(self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
         let masks = self.masked.iter().map(|mask| mask.trim_end_matches('/'));
-        let masks = masks.filter(|mask| is_within(mask, directory) || is_within(directory, mask));
-        masks.map(str::to_owned).collect()
+        masks.filter(|mask| !mask.is_empty() && is_wanted(mask)).map(str::to_owned).collect()
     }
 }
 

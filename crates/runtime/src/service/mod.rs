@@ -60,7 +60,7 @@ impl From<NodeError> for Status {
             NodeError::Exec(ExecError::NoCommand | ExecError::NotFound(_) | ExecError::Unusable { .. }) => {
                 Code::InvalidArgument
             }
-            NodeError::Exec(ExecError::NoProgram(_)) => Code::FailedPrecondition,
+            NodeError::Exec(ExecError::NoProgram(_) | ExecError::Masked(_)) => Code::FailedPrecondition,
             NodeError::Exec(ExecError::TimedOut(_)) => Code::DeadlineExceeded,
             NodeError::Network(coracle_network::Error::NoPodCidr) | NodeError::Compiling(_) => {
                 Code::Unavailable
