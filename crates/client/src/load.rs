@@ -70,6 +70,8 @@ struct Counter {
     current: AtomicU32,
     /// The most since the window began.
     peak: AtomicU32,
+    /// That of the window before.
+    last_peak: AtomicU32,
     /// A concurrency above it is reported at once.
     threshold: AtomicU32,
     /// Whether it is in [`Shared::active`].
@@ -100,6 +102,7 @@ impl Reporter {
             reporter: Arc::downgrade(&self.shared),
             current: AtomicU32::new(0),
             peak: AtomicU32::new(0),
+            last_peak: AtomicU32::new(0),
             threshold: AtomicU32::new(0),
             is_active: AtomicBool::new(false),
         }))
@@ -139,13 +142,16 @@ impl Gauge {
         shared.urgent.notify_one();
     }
 
-    /// The peak of the window, after which the next begins if it `ends_window`. `None` takes the gauge off the list.
+    /// The peak of the last full window and since then. `None` takes the gauge off the list.
     fn sample(&self, ends_window: bool) -> Option<u32> {
         let counter = &*self.0;
         let peak = if ends_window { counter.peak.swap(0, SeqCst) } else { counter.peak.load(SeqCst) };
         let current = counter.current.load(SeqCst);
         counter.peak.fetch_max(current, SeqCst);
-        let peak = peak.max(current);
+        if ends_window {
+            counter.last_peak.store(peak.max(current), SeqCst);
+        }
+        let peak = peak.max(current).max(counter.last_peak.load(SeqCst));
         if peak > 0 || !ends_window {
             counter.threshold.store(peak.max(1).saturating_mul(2), SeqCst);
             return Some(peak.max(1));

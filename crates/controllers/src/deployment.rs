@@ -73,10 +73,8 @@ impl Controller for Deployments {
         let Some(deployment) = self.deployments.get_key(key) else { return Ok(None) };
         let uid = object::uid(&deployment.metadata);
         let replica_sets = owners::candidates(&self.sets, uid, &key.namespace);
-        let prefix = format!("{}-", key.name);
-        let all = self.sets.list_in(&key.namespace);
-        let names = all.iter().map(|set| object::name(&set.metadata));
-        let taken_names = names.filter(|name| name.starts_with(&prefix)).map(str::to_owned).collect();
+        let similar = self.sets.list_prefixed(&key.namespace, &format!("{}-", key.name));
+        let taken_names = similar.iter().map(|set| object::name(&set.metadata).to_owned()).collect();
         let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
         let recreates = strategy.and_then(|one| one.type_.as_deref()) == Some("Recreate");
         let mut pods = Vec::new();

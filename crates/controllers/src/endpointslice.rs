@@ -13,6 +13,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use crate::selectors;
+
 /// The index of slices by Service, as `namespace/name`.
 const BY_SERVICE: &str = "service";
 /// The label of a node's zone.
@@ -32,6 +34,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
     let slices = informers.get::<EndpointSlice>();
     let endpoints = informers.get::<Endpoints>();
     let nodes = informers.get::<Node>();
+    selectors::index_by_selector(&services);
     slices.add_index(BY_SERVICE, |slice| {
         service_of(slice, MANAGER).map(|key| key.to_string()).into_iter().collect()
     });
@@ -77,14 +80,10 @@ fn add_services_of(services: &Informer<Service>, change: &Change<Pod>, queue: &Q
     {
         return;
     }
-    let meta = &change.object().metadata;
-    let old_labels = change.old().and_then(|old| old.metadata.labels.as_ref());
-    for service in services.list_in(meta.namespace.as_deref().unwrap_or_default()) {
-        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        let Some(selector) = selector.filter(|selector| !selector.is_empty()) else { continue };
-        let has = object::has_labels(selector, meta.labels.as_ref());
-        let had = old_labels.is_some_and(|old| object::has_labels(selector, Some(old)));
-        if has || had {
+    let namespace = change.object().metadata.namespace.as_deref().unwrap_or_default();
+    let pods = change.old().into_iter().chain([change.object()]);
+    for labels in pods.filter_map(|pod| pod.metadata.labels.as_ref()) {
+        for service in selectors::services_selecting(services, namespace, labels) {
             queue.add(ObjectKey::of(&*service));
         }
     }

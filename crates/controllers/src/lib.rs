@@ -19,6 +19,7 @@ mod flowschema;
 mod garbagecollector;
 mod horizontalpodautoscaler;
 mod job;
+mod loadbalancer;
 mod localpath;
 mod metricsapi;
 mod namespace;
@@ -29,6 +30,8 @@ mod persistentvolume;
 mod podgc;
 mod replicaset;
 mod replicationcontroller;
+mod scaletozero;
+mod selectors;
 mod serviceaccount;
 mod serviceaccounttoken;
 mod statefulset;
@@ -61,6 +64,8 @@ pub struct Config {
     pub cluster_cidr: Ipv4Net,
     /// The prefix length of one node's share of it.
     pub node_mask: u8,
+    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    pub load_balancer_range: Option<Ipv4Net>,
     /// The certificate that pods know the API server by, in PEM; empty to publish none.
     pub root_ca_pem: String,
     /// Signs requests for certificates; `None` leaves them to others.
@@ -145,7 +150,8 @@ impl Service {
     }
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Config { cluster_cidr, node_mask, root_ca_pem, signer, token_signer } = self.config;
+        let Config { cluster_cidr, node_mask, load_balancer_range, root_ca_pem, signer, token_signer } =
+            self.config;
         if node_mask < cluster_cidr.prefix_len() || node_mask > 32 {
             return Err(Error::NodeMask { cluster: cluster_cidr, mask: node_mask });
         }
@@ -170,6 +176,7 @@ impl Service {
         group.start(replicaset::driver(client, informers));
         group.start(replicationcontroller::driver(client, informers));
         group.start(horizontalpodautoscaler::driver(client, informers));
+        group.start(scaletozero::driver(client, informers));
         group.start(statefulset::driver(client, informers));
         group.start(daemonset::driver(client, informers));
         group.start(job::driver(client, informers));
@@ -184,6 +191,7 @@ impl Service {
         group.start(metricsapi::driver(client, informers));
         group.start(endpointslice::driver(client, informers));
         group.start(endpointslicemirroring::driver(client, informers));
+        group.start(loadbalancer::driver(client, informers, load_balancer_range));
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.tasks.spawn(garbagecollector::run(self.client.clone(), informers.get(), group.stop.clone()));

@@ -10,6 +10,7 @@ use coracle_client::ApiServers;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
 use futures::future::{BoxFuture, join_all, select_all};
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::Api;
 use kube::runtime::wait::await_condition;
@@ -54,6 +55,8 @@ pub struct ClusterConfig {
     pub security: SecurityArgs,
     /// The cluster's own images.
     pub registry: RegistryArgs,
+    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    pub load_balancer_range: Option<Ipv4Net>,
     /// What pods may do on its nodes.
     pub node: Settings,
 }
@@ -71,6 +74,7 @@ impl Default for ClusterConfig {
             datastore: None,
             security: SecurityArgs::default(),
             registry: RegistryArgs::default(),
+            load_balancer_range: None,
             node: Settings::default(),
         }
     }
@@ -283,6 +287,7 @@ async fn start_servers(config: &ClusterConfig, dir: &DataDir, progress: Progress
         etcd_listen: None,
         quota_bytes: 0,
         security: config.security.clone(),
+        load_balancer_range: config.load_balancer_range,
         // A port is one master's; the API server's own serves images everywhere.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),

@@ -66,6 +66,8 @@ pub struct ServerConfig {
     pub security: SecurityArgs,
     /// The cluster's own images.
     pub registry: RegistryArgs,
+    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    pub load_balancer_range: Option<Ipv4Net>,
 }
 
 impl ServerConfig {
@@ -193,7 +195,12 @@ impl Server {
             stop,
         };
         if config.controllers {
-            server.start_controllers(&own_identity(persistent)?, token_signer, controllers);
+            server.start_controllers(
+                &own_identity(persistent)?,
+                token_signer,
+                config.load_balancer_range,
+                controllers,
+            );
         }
         Ok(server)
     }
@@ -288,6 +295,7 @@ impl Server {
         &mut self,
         identity: &str,
         token_signer: TokenSigner,
+        load_balancer_range: Option<Ipv4Net>,
         shown_in: coracle_controllers::Handle,
     ) {
         let informers = self.informers.clone();
@@ -296,6 +304,7 @@ impl Server {
         let config = coracle_controllers::Config {
             signer: Some(Arc::new(move |request, signing| sign(&pki, request, signing))),
             token_signer: Some(token_signer),
+            load_balancer_range,
             ..controllers_config(self.pki.ca_pem())
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
@@ -360,6 +369,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
     coracle_controllers::Config {
         cluster_cidr: CLUSTER_CIDR,
         node_mask: NODE_MASK,
+        load_balancer_range: None,
         root_ca_pem: root_ca_pem.to_owned(),
         signer: None,
         token_signer: None,

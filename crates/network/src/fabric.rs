@@ -3,6 +3,7 @@
 //! flow without the fabric. Tasks of the fabric run on the Tokio runtime in which it was
 //! created, whatever thread calls it.
 
+mod activation;
 mod admission;
 mod connect;
 mod datagram_ports;
@@ -20,7 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_cri::network::v1::{SyncRequest, SyncResponse};
+use coracle_cri::network::v1::{Service, SyncRequest, SyncResponse};
 use futures::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 use parking_lot::{Mutex, RwLock};
@@ -34,10 +35,11 @@ use crate::address::Addresses;
 use crate::dns::Upstream;
 use crate::egress::Egress;
 use crate::error::Error;
+use crate::load::{LoadWatch, Loads};
 use crate::pipe::{self, End};
 use crate::pod::{AttachSpec, Pod};
 use crate::ports::EPHEMERAL;
-use crate::routes::Routes;
+use crate::routes::{LocalNode, Routes};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
 use admission::Speaker;
@@ -91,6 +93,9 @@ struct Inner {
     syncs: watch::Sender<u64>,
     /// Places for datagrams that wait for one.
     held: Arc<Semaphore>,
+    /// Places for connections that wait for an endpoint.
+    held_connections: Semaphore,
+    loads: Arc<Loads>,
     /// Places for questions that other name servers are asked.
     questions: Semaphore,
     upstream: Upstream,
@@ -161,6 +166,8 @@ impl Fabric {
                 turn: Mutex::new(()),
                 syncs: watch::Sender::default(),
                 held: Arc::new(Semaphore::new(admission::HELD_MAX)),
+                held_connections: Semaphore::new(activation::HELD_MAX),
+                loads: Arc::default(),
                 next_node_port: AtomicU16::new(0),
             }
         });
@@ -225,7 +232,9 @@ impl Fabric {
         if request.generation < current.generation {
             return Err(Error::StaleGeneration { offered: request.generation, current: current.generation });
         }
-        let routes = Arc::new(Routes::build(request, &inner.config.node_name, &current)?);
+        let node =
+            LocalNode { name: &inner.config.node_name, address: inner.config.node_ip, loads: &inner.loads };
+        let routes = Arc::new(Routes::build(request, node, &current)?);
         inner.routes.store(Arc::clone(&routes));
         inner.syncs.send_replace(routes.generation);
         if let Some(tunnels) = &inner.tunnels {
@@ -236,6 +245,23 @@ impl Fabric {
         Ok(SyncResponse { generation: routes.generation, problems })
     }
 
+    /// Replaces the endpoints of one Service that scales to zero, whatever the number of Services, and lets its waiting
+    /// connections go on. False where the last sync had no such Service. Names follow with the next sync.
+    ///
+    /// # Errors
+    /// [`Error::InvalidRequest`].
+    pub fn sync_endpoints(&self, service: &Service) -> Result<bool, Error> {
+        let _turn = self.inner.turn.lock();
+        let replaced = self.routes().replace_endpoints(service, &self.inner.config.node_name);
+        self.inner.syncs.send_modify(|_| ());
+        replaced
+    }
+
+    /// Follows the load of Services that scale to zero. This ends the watch before it.
+    pub fn watch_load(&self) -> LoadWatch {
+        self.inner.loads.watch(&self.inner.stop)
+    }
+
     /// Connects to an address of the fabric with the node as the source, as probes do.
     ///
     /// # Errors
@@ -243,8 +269,8 @@ impl Fabric {
     pub async fn dial(&self, address: IpAddr, port: u16) -> Result<Stream, Error> {
         let to = SocketAddr::new(address.to_canonical(), port);
         let from = self.node_source();
-        let io = self.open(Speaker::Node, from, to).await?;
-        Ok(Stream::new(io, from, to, None))
+        let (io, load) = self.open(Speaker::Node, from, to).await?;
+        Ok(Stream::new(io, from, to, None).with_load(load))
     }
 
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.

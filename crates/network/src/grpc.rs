@@ -1,5 +1,5 @@
-//! The node network API (`proto/coracle/network/v1`) over a fabric: `Sync` for the proxy,
-//! `Dial` for port forwarding, `Ask` for probes.
+//! The node network API (`proto/coracle/network/v1`) over a fabric: `Sync`, `SyncEndpoints` and
+//! `WatchLoad` for the proxy, `Dial` for port forwarding, `Ask` for probes.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -10,7 +10,8 @@ use coracle_cri::network::v1::dial_request::Frame as RequestFrame;
 use coracle_cri::network::v1::dial_response::Frame as ResponseFrame;
 use coracle_cri::network::v1::node_network_server::{NodeNetwork, NodeNetworkServer};
 use coracle_cri::network::v1::{
-    AskRequest, AskResponse, DialOpen, DialRequest, DialResponse, SyncRequest, SyncResponse,
+    AskRequest, AskResponse, DialOpen, DialRequest, DialResponse, Load, Service, SyncEndpointsResponse,
+    SyncRequest, SyncResponse, WatchLoadRequest,
 };
 use futures::Stream as FuturesStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -50,12 +51,33 @@ pub fn node_network_server(fabric: Fabric) -> NodeNetworkServer<NodeNetworkServi
 #[tonic::async_trait]
 impl NodeNetwork for NodeNetworkService {
     type DialStream = Pin<Box<dyn FuturesStream<Item = Result<DialResponse, Status>> + Send>>;
+    type WatchLoadStream = Pin<Box<dyn FuturesStream<Item = Result<Load, Status>> + Send>>;
 
     async fn sync(&self, request: Request<SyncRequest>) -> Result<Response<SyncResponse>, Status> {
         if request.get_ref().generation == 0 {
             return Err(Status::invalid_argument("generation must not be 0"));
         }
         self.fabric.sync(request.get_ref()).map(Response::new).map_err(|error| status(&error))
+    }
+
+    async fn sync_endpoints(
+        &self,
+        request: Request<Service>,
+    ) -> Result<Response<SyncEndpointsResponse>, Status> {
+        match self.fabric.sync_endpoints(request.get_ref()).map_err(|error| status(&error))? {
+            true => Ok(Response::new(SyncEndpointsResponse {})),
+            false => Err(Status::not_found("no such service scales to zero")),
+        }
+    }
+
+    async fn watch_load(
+        &self,
+        _: Request<WatchLoadRequest>,
+    ) -> Result<Response<Self::WatchLoadStream>, Status> {
+        let loads = futures::stream::unfold(self.fabric.watch_load(), |mut watch| async move {
+            Some((Ok(watch.next().await?), watch))
+        });
+        Ok(Response::new(Box::pin(loads) as Self::WatchLoadStream))
     }
 
     async fn dial(

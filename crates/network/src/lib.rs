@@ -6,10 +6,11 @@
 //! - Streams to pods of other nodes share one mutual-TLS connection per peer.
 //! - A ClusterIP is an endpoint chosen at connect time from a routing snapshot that
 //!   [`Fabric::sync`] replaces as a whole.
+//! - A connection to a Service that scales to zero waits for an endpoint, and counts as load ([`Fabric::watch_load`]).
 //! - NetworkPolicies are held to where a connection or datagram leaves a pod of this node, and where it comes
 //!   to one: each node judges by the rules of its own pods. What they refuse is a refused connection. The
 //!   address judged is the pod's, or the client's where it came by a node port or host port.
-//! - The host reaches in through node ports ([`Fabric::sync`] opens them), host ports
+//! - The host reaches in through node ports and load balancers ([`Fabric::sync`] opens them), host ports
 //!   ([`AttachSpec::host_ports`]) and [`Fabric::dial`]; guests reach out through host routes and, where
 //!   [`Config::egress`] allows it, to addresses outside the cluster, never to the host's
 //!   loopback or link-local addresses.
@@ -29,7 +30,7 @@
 //! | names as messages | `dns` |
 //! | what a sync says | `routes`, `policies`, `service`, `names` |
 //! | pods | `pod`, `conversations`, `resolver`, `address`, `egress` |
-//! | bytes | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `error` |
+//! | bytes | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
 //!
 //! Datagrams ([`DatagramSocket`]) reach pods, Services and, where egress is allowed, the world. Node ports of
 //! SCTP are reported as problems, and policies for it have nothing to hold.
@@ -45,6 +46,7 @@ mod fabric;
 #[cfg(test)]
 mod fixtures;
 mod grpc;
+mod load;
 mod names;
 mod pipe;
 mod pod;
@@ -63,6 +65,7 @@ pub use egress::Egress;
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
 pub use grpc::{NodeNetworkService, SYNC_BYTES_MAX, node_network_server};
+pub use load::LoadWatch;
 pub use pod::{AttachSpec, HostPort};
 pub use pod_net::{Bound, Listener, PodNet};
 pub use ports::{BACKLOG_DEFAULT, BACKLOG_MAX};

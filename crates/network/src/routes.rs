@@ -1,20 +1,23 @@
 //! The routing snapshot: what one sync request means, indexed for the questions that a
 //! connect asks. Built whole, never changed, replaced whole; building reads no clock and
-//! touches no socket. Only the state of Service ports (turns, affinity) is carried over.
+//! touches no socket. Only the state of Service ports (turns, affinity, load) is carried over, and only the endpoints
+//! of Services that scale to zero are replaced in between.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use coracle_cri::network::v1::{self as wire, Protocol};
 use ipnet::IpNet;
 
 use crate::error::Error;
+use crate::load::Loads;
 use crate::names::{NamedEndpoint, Names, PortNames, ServiceNames};
 use crate::pod::AttachSpec;
 use crate::policies::{DNS_PORT, Policies, Verdict};
-use crate::service::{Candidate, Policy, PortId, PortRoute, usable};
+use crate::service::{Activation, Candidate, Endpoints, Policy, PortId, PortRoute, usable};
 
 /// Everything that the fabric routes by.
 #[derive(Debug, Default)]
@@ -26,7 +29,11 @@ pub(crate) struct Routes {
     pub(crate) datagram_node_ports: BTreeMap<u16, Arc<PortRoute>>,
     /// Node ports of protocols that the fabric does not carry.
     pub(crate) foreign_node_ports: Vec<wire::PortProblem>,
+    /// Where load balancers listen on the host network: at this node's address, or at one of their own.
+    pub(crate) load_balancers: BTreeMap<(Protocol, SocketAddr), Arc<PortRoute>>,
     pub(crate) policies: Arc<Policies>,
+    /// Services that scale to zero, by namespace and name.
+    activated: HashMap<(String, String), ActivatedService>,
     virtuals: HashMap<SocketAddr, Arc<PortRoute>>,
     /// Those for datagrams.
     datagrams: HashMap<SocketAddr, Arc<PortRoute>>,
@@ -34,6 +41,21 @@ pub(crate) struct Routes {
     /// By first address; pod ranges do not overlap.
     nodes: BTreeMap<IpAddr, (IpNet, Arc<NodeRoute>)>,
     host_routes: HashMap<SocketAddr, SocketAddr>,
+}
+
+/// A Service that scales to zero.
+#[derive(Debug)]
+struct ActivatedService {
+    activation: Activation,
+    ports: Vec<(Protocol, Arc<PortRoute>)>,
+}
+
+/// The node that routes are built for.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalNode<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) address: IpAddr,
+    pub(crate) loads: &'a Arc<Loads>,
 }
 
 /// Another node, or this one.
@@ -45,8 +67,12 @@ pub(crate) struct NodeRoute {
 }
 
 impl Routes {
-    /// Indexes a request for the node called `node`.
-    pub(crate) fn build(request: &wire::SyncRequest, node: &str, previous: &Self) -> Result<Self, Error> {
+    /// Indexes a request for a node.
+    pub(crate) fn build(
+        request: &wire::SyncRequest,
+        node: LocalNode<'_>,
+        previous: &Self,
+    ) -> Result<Self, Error> {
         let mut routes = Self {
             generation: request.generation,
             names: Names::new(&request.cluster_domain, request.generation),
@@ -58,7 +84,8 @@ impl Routes {
         };
         let states = previous.states();
         for service in &request.services {
-            routes.add_service(service, node, &states)?;
+            let activation = previous.activation(service, node.loads);
+            routes.add_service(service, node.name, activation, &states)?;
         }
         for node in &request.nodes {
             routes.add_node(node)?;
@@ -72,9 +99,27 @@ impl Routes {
             routes.host_routes.insert(from, to);
         }
         for service in &request.services {
+            routes.add_load_balancer(service, node.address)?;
+        }
+        for service in &request.services {
             routes.add_claims(service)?;
         }
         Ok(routes)
+    }
+
+    /// Replaces the endpoints of a Service that scales to zero; false where there is no such Service.
+    pub(crate) fn replace_endpoints(&self, service: &wire::Service, node: &str) -> Result<bool, Error> {
+        let key = (service.namespace.clone(), service.name.clone());
+        let Some(activated) = self.activated.get(&key) else { return Ok(false) };
+        for (protocol, route) in &activated.ports {
+            let mut ports = service.ports.iter();
+            if let Some(port) =
+                ports.find(|it| it.protocol() == *protocol && it.port == u32::from(route.id.port))
+            {
+                route.endpoints.store(Arc::new(endpoints(service, port, node)?));
+            }
+        }
+        Ok(true)
     }
 
     /// Judges whether a pod may ask for names outside of the cluster.
@@ -92,14 +137,20 @@ impl Routes {
         self.datagrams.get(to)
     }
 
-    /// The Service port at an address of this node: a node port, or one that a Service claims there.
-    pub(crate) fn at_node(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.node_ports.get(&to.port()).or_else(|| self.service(to))
-    }
-
-    /// The same for datagrams.
-    pub(crate) fn datagrams_at_node(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.datagram_node_ports.get(&to.port()).or_else(|| self.datagram_service(to))
+    /// The Service port behind a socket of the host: a node port, else a load balancer's, else one that a Service
+    /// claims at the node's address.
+    pub(crate) fn at_host(
+        &self,
+        protocol: Protocol,
+        node: IpAddr,
+        at: SocketAddr,
+    ) -> Option<&Arc<PortRoute>> {
+        let (node_ports, claims) = match protocol {
+            Protocol::Udp => (&self.datagram_node_ports, &self.datagrams),
+            _ => (&self.node_ports, &self.virtuals),
+        };
+        let node_port = node_ports.get(&at.port()).filter(|_| at.ip() == node);
+        node_port.or_else(|| self.load_balancers.get(&(protocol, at))).or_else(|| claims.get(&at))
     }
 
     /// Every Service port at one address.
@@ -146,9 +197,10 @@ impl Routes {
         &mut self,
         service: &wire::Service,
         node: &str,
+        activation: Option<Activation>,
         states: &HashMap<&PortId, &Arc<PortRoute>>,
     ) -> Result<(), Error> {
-        let cluster_ips = service.cluster_ips.iter().map(|text| ip(text)).collect::<Result<Vec<_>, _>>()?;
+        let cluster_ips = ips(&service.cluster_ips)?;
         self.names.add(&service.namespace, &service.name, names_of(service, &cluster_ips)?);
         if service.is_name_server {
             self.names.set_server(&service.namespace, &service.name);
@@ -157,12 +209,14 @@ impl Routes {
         if !service.external_name.is_empty() {
             return Ok(());
         }
+        let mut ports = Vec::new();
         for wire_port in &service.ports {
             match Protocol::try_from(wire_port.protocol) {
                 Ok(Protocol::Tcp) => {}
                 Ok(Protocol::Udp) => {
                     // Turns are not carried over from one snapshot to the next.
                     let route = Arc::new(port_route(service, wire_port, node, &HashMap::new())?);
+                    ports.push((Protocol::Udp, Arc::clone(&route)));
                     let at = |address: &IpAddr| ((*address, route.id.port).into(), Arc::clone(&route));
                     self.datagrams.extend(cluster_ips.iter().map(at));
                     if wire_port.node_port != 0 {
@@ -182,12 +236,68 @@ impl Routes {
             if cluster_ips.is_empty() && wire_port.node_port == 0 {
                 continue;
             }
-            let route = Arc::new(port_route(service, wire_port, node, states)?);
+            let route = port_route(service, wire_port, node, states)?;
+            let route = Arc::new(PortRoute { activation: activation.clone(), ..route });
+            ports.push((Protocol::Tcp, Arc::clone(&route)));
             for address in &cluster_ips {
                 self.virtuals.insert((*address, route.id.port).into(), Arc::clone(&route));
             }
             if wire_port.node_port != 0 {
                 self.node_ports.insert(port(wire_port.node_port)?, route);
+            }
+        }
+        if let Some(activation) = activation {
+            let key = (service.namespace.clone(), service.name.clone());
+            self.activated.insert(key, ActivatedService { activation, ports });
+        }
+        Ok(())
+    }
+
+    /// The activation of a Service in the next snapshot. Its open connections go on counting.
+    fn activation(&self, service: &wire::Service, loads: &Arc<Loads>) -> Option<Activation> {
+        if service.activation_timeout_ms == 0 {
+            return None;
+        }
+        let load = match self.activated.get(&(service.namespace.clone(), service.name.clone())) {
+            Some(before) => Arc::clone(&before.activation.load),
+            None => loads.counter(&service.namespace, &service.name),
+        };
+        Some(Activation { timeout: Duration::from_millis(service.activation_timeout_ms.into()), load })
+    }
+
+    /// Notes where this node listens for a Service's load balancer, and leads pods from its virtual addresses to its
+    /// endpoints. The addresses of nodes are not diverted so: what else listens there stays reachable for pods.
+    fn add_load_balancer(&mut self, service: &wire::Service, node_address: IpAddr) -> Result<(), Error> {
+        let (Some(balancer), Some(own)) = (&service.load_balancer, service.cluster_ips.first()) else {
+            return Ok(());
+        };
+        let source_ranges: Vec<IpNet> =
+            balancer.source_ranges.iter().map(|it| range(it)).collect::<Result<_, _>>()?;
+        let is_here = ips(&balancer.node_addresses)?.contains(&node_address);
+        let mut virtuals = ips(&balancer.virtual_addresses)?;
+        virtuals.retain(|address| !self.is_service_ip(address) && self.node_of(address).is_none());
+        for wire_port in service.ports.iter().filter(|port| port.load_balanced) {
+            let (protocol, number) = (wire_port.protocol(), port(wire_port.port)?);
+            let table = match protocol {
+                Protocol::Tcp => &mut self.virtuals,
+                Protocol::Udp => &mut self.datagrams,
+                Protocol::Sctp | Protocol::Unspecified => continue,
+            };
+            let Some(route) = table.get(&SocketAddr::new(ip(own)?, number)) else { continue };
+            let route =
+                Arc::new(PortRoute { source_ranges: source_ranges.clone(), ..PortRoute::clone(route) });
+            // With a Local policy, a node without endpoints leaves a virtual address to those that have some.
+            let serves = !service.external_local
+                || route.activation.is_some()
+                || !route.endpoints.load().external.is_empty();
+            for at in virtuals.iter().map(|address| SocketAddr::new(*address, number)) {
+                table.entry(at).or_insert_with(|| Arc::clone(&route));
+                if serves {
+                    self.load_balancers.entry((protocol, at)).or_insert_with(|| Arc::clone(&route));
+                }
+            }
+            if is_here {
+                self.load_balancers.entry((protocol, SocketAddr::new(node_address, number))).or_insert(route);
             }
         }
         Ok(())
@@ -223,8 +333,7 @@ impl Routes {
         let route =
             Arc::new(NodeRoute { name: node.name.clone(), tunnel_address: node.tunnel_address.clone() });
         for text in &node.pod_cidrs {
-            let range: IpNet =
-                text.parse().map_err(|_| Error::InvalidRequest(format!("pod range {text:?}")))?;
+            let range = range(text)?;
             self.nodes.insert(range.network(), (range, Arc::clone(&route)));
         }
         Ok(())
@@ -242,20 +351,30 @@ fn port_route(
         service: service.name.clone(),
         port: port(wire_port.port)?,
     };
-    let endpoints = wire_port
-        .endpoints
-        .iter()
-        .map(|endpoint| candidate(endpoint, node, service.publish_not_ready))
-        .collect::<Result<Vec<_>, _>>()?;
-    let external_policy = Policy::local_if(service.external_local);
     Ok(PortRoute {
         is_name_server: service.is_name_server && id.port == DNS_PORT,
-        internal: usable(&endpoints, Policy::local_if(service.internal_local)),
-        external: usable(&endpoints, external_policy),
-        external_policy,
+        endpoints: Arc::new(ArcSwap::from_pointee(endpoints(service, wire_port, node)?)),
+        activation: None,
+        source_ranges: Vec::new(),
+        external_policy: Policy::local_if(service.external_local),
         affinity: Duration::from_secs(service.affinity_timeout_s.into()),
         state: states.get(&id).map(|route| Arc::clone(&route.state)).unwrap_or_default(),
         id,
+    })
+}
+
+fn endpoints(service: &wire::Service, wire_port: &wire::ServicePort, node: &str) -> Result<Endpoints, Error> {
+    // Where a new pod comes on demand, waiting for it is safer than one that is about to end.
+    let scales_to_zero = service.activation_timeout_ms > 0;
+    let candidates = wire_port
+        .endpoints
+        .iter()
+        .filter(|endpoint| !(scales_to_zero && endpoint.terminating))
+        .map(|endpoint| candidate(endpoint, node, service.publish_not_ready))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(Endpoints {
+        internal: usable(&candidates, Policy::local_if(service.internal_local)),
+        external: usable(&candidates, Policy::local_if(service.external_local)),
     })
 }
 
@@ -298,11 +417,20 @@ fn not_carried(service: &wire::Service, wire_port: &wire::ServicePort) -> Option
         protocol: wire_port.protocol,
         node_port: wire_port.node_port,
         message: "node ports of this node are for TCP and UDP only".to_owned(),
+        ..wire::PortProblem::default()
     })
 }
 
 fn ip(text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::InvalidRequest(format!("address {text:?}")))
+}
+
+fn ips(texts: &[String]) -> Result<Vec<IpAddr>, Error> {
+    texts.iter().map(|text| ip(text)).collect()
+}
+
+fn range(text: &str) -> Result<IpNet, Error> {
+    text.parse().map_err(|_| Error::InvalidRequest(format!("range {text:?}")))
 }
 
 fn port(number: u32) -> Result<u16, Error> {
@@ -343,6 +471,7 @@ mod tests {
                         serving: true,
                         ..wire::Endpoint::default()
                     }],
+                    load_balanced: false,
                 }],
                 ..wire::Service::default()
             }],
@@ -368,14 +497,19 @@ mod tests {
     }
 
     fn build(request: &wire::SyncRequest) -> Result<Routes, Error> {
-        Routes::build(request, "a", &Routes::default())
+        rebuild(request, &Routes::default())
+    }
+
+    fn rebuild(request: &wire::SyncRequest, previous: &Routes) -> Result<Routes, Error> {
+        let node = LocalNode { name: "a", address: [127, 0, 0, 1].into(), loads: &Arc::default() };
+        Routes::build(request, node, previous)
     }
 
     #[test]
     fn answers_what_the_request_said() {
         let routes = build(&request()).unwrap();
         let web = routes.service(&"10.0.0.9:80".parse().unwrap()).unwrap();
-        assert_eq!(web.internal, ["10.128.0.5:8080".parse().unwrap()]);
+        assert_eq!(web.endpoints.load().internal, ["10.128.0.5:8080".parse().unwrap()]);
         assert!(routes.service(&"10.0.0.9:81".parse().unwrap()).is_none());
         assert!(routes.is_service_ip(&"10.0.0.9".parse().unwrap()));
         assert!(routes.node_ports.contains_key(&30080));
@@ -424,7 +558,7 @@ mod tests {
     #[test]
     fn port_state_survives_a_sync() {
         let first = build(&request()).unwrap();
-        let second = Routes::build(&request(), "a", &first).unwrap();
+        let second = rebuild(&request(), &first).unwrap();
         let at = "10.0.0.9:80".parse().unwrap();
         let (old, new) = (first.service(&at).unwrap(), second.service(&at).unwrap());
         assert!(Arc::ptr_eq(&old.state, &new.state));
@@ -437,8 +571,8 @@ mod tests {
         request.services[0].ports[0].endpoints[0].node = "b".into();
         let routes = build(&request).unwrap();
         let web = &routes.node_ports[&30080];
-        assert_eq!(web.internal.len(), 1);
-        assert!(web.external.is_empty());
+        assert_eq!(web.endpoints.load().internal.len(), 1);
+        assert!(web.endpoints.load().external.is_empty());
     }
 
     #[test]
@@ -454,7 +588,7 @@ mod tests {
         assert!(routes.datagram_node_ports.contains_key(&30080));
         let at = "10.0.0.9:80".parse().unwrap();
         assert!(routes.service(&at).is_none());
-        assert_eq!(routes.datagram_service(&at).unwrap().internal.len(), 1);
+        assert_eq!(routes.datagram_service(&at).unwrap().endpoints.load().internal.len(), 1);
     }
 
     #[test]

@@ -8,7 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
+use ipnet::IpNet;
 use parking_lot::Mutex;
+
+use crate::load::Counter;
 
 /// Clients that one Service port remembers for session affinity. Beyond it expired ones
 /// are forgotten, then the one unseen for longest.
@@ -55,18 +59,37 @@ pub(crate) enum Origin {
 }
 
 /// A Service port as the snapshot holds it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct PortRoute {
     pub(crate) id: PortId,
     /// Whether each node answers there itself, for names.
     pub(crate) is_name_server: bool,
-    pub(crate) internal: Vec<SocketAddr>,
-    pub(crate) external: Vec<SocketAddr>,
+    /// Replaced between syncs where the Service scales to zero.
+    pub(crate) endpoints: Arc<ArcSwap<Endpoints>>,
+    /// `None` unless the Service scales to zero.
+    pub(crate) activation: Option<Activation>,
+    /// The clients that are admitted, at the address of a load balancer. Empty: all.
+    pub(crate) source_ranges: Vec<IpNet>,
     /// A node port keeps the client's address where only local endpoints answer.
     pub(crate) external_policy: Policy,
     /// Zero: no session affinity.
     pub(crate) affinity: Duration,
     pub(crate) state: Arc<PortState>,
+}
+
+/// The endpoints that may take connections, by [`Origin`].
+#[derive(Debug, Default)]
+pub(crate) struct Endpoints {
+    pub(crate) internal: Vec<SocketAddr>,
+    pub(crate) external: Vec<SocketAddr>,
+}
+
+/// What a Service has that scales to zero.
+#[derive(Debug, Clone)]
+pub(crate) struct Activation {
+    /// How long a connection may wait for an endpoint.
+    pub(crate) timeout: Duration,
+    pub(crate) load: Arc<Counter>,
 }
 
 /// What outlives a snapshot: whose turn it is, and who talked to whom.
@@ -102,14 +125,31 @@ pub(crate) fn usable(endpoints: &[Candidate], policy: Policy) -> Vec<SocketAddr>
         .collect()
 }
 
-impl PortRoute {
-    /// The endpoint for a connection of `client`, if there is any.
-    pub(crate) fn pick(&self, origin: Origin, client: IpAddr, now: Instant) -> Option<SocketAddr> {
-        let endpoints = match origin {
+impl Endpoints {
+    fn of(&self, origin: Origin) -> &[SocketAddr] {
+        match origin {
             Origin::Internal => &self.internal,
             Origin::External => &self.external,
-        };
-        if endpoints.is_empty() {
+        }
+    }
+}
+
+impl PortRoute {
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        let client = client.to_canonical();
+        self.source_ranges.is_empty() || self.source_ranges.iter().any(|range| range.contains(&client))
+    }
+
+    /// Whether `client` may go on talking to an endpoint that was picked before.
+    pub(crate) fn still_leads_to(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
+        self.admits(client) && self.endpoints.load().of(origin).contains(&endpoint)
+    }
+
+    /// The endpoint for a connection of `client`, if there is any and the client is admitted.
+    pub(crate) fn pick(&self, origin: Origin, client: IpAddr, now: Instant) -> Option<SocketAddr> {
+        let endpoints = self.endpoints.load();
+        let endpoints = endpoints.of(origin);
+        if endpoints.is_empty() || !self.admits(client) {
             return None;
         }
         if self.affinity.is_zero() {
@@ -199,8 +239,12 @@ mod tests {
         PortRoute {
             id: PortId { namespace: "d".into(), service: "s".into(), port: 80 },
             is_name_server: false,
-            internal: endpoints.clone(),
-            external: endpoints,
+            endpoints: Arc::new(ArcSwap::from_pointee(Endpoints {
+                internal: endpoints.clone(),
+                external: endpoints,
+            })),
+            activation: None,
+            source_ranges: Vec::new(),
             external_policy: Policy::Cluster,
             affinity: Duration::from_secs(affinity_s),
             state: Arc::default(),

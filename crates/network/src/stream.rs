@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::load::Counted;
 use crate::pipe::End;
 use crate::ports::PortLease;
 use crate::traffic::Traffic;
@@ -28,6 +29,8 @@ pub struct Stream {
     _lease: Option<PortLease<Box<Stream>>>,
     /// Its turn among the connections that came from the host network.
     _turn: Option<OwnedSemaphorePermit>,
+    /// Its share in the load of a Service that scales to zero.
+    _load: Option<Counted>,
 }
 
 /// What carries the bytes.
@@ -44,7 +47,7 @@ impl Stream {
         peer: SocketAddr,
         lease: Option<PortLease<Box<Self>>>,
     ) -> Self {
-        Self { io, local, peer, traffic: None, _lease: lease, _turn: None }
+        Self { io, local, peer, traffic: None, _lease: lease, _turn: None, _load: None }
     }
 
     /// Has this side's bytes counted.
@@ -56,6 +59,12 @@ impl Stream {
     /// Keeps a turn for as long as the stream lives.
     pub(crate) fn counted_as(mut self, turn: OwnedSemaphorePermit) -> Self {
         self._turn = Some(turn);
+        self
+    }
+
+    /// Counts as load for as long as the stream lives.
+    pub(crate) fn with_load(mut self, load: Option<Counted>) -> Self {
+        self._load = load;
         self
     }
 

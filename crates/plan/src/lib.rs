@@ -10,6 +10,7 @@ pub mod flow;
 pub mod gateway;
 pub mod health_check;
 pub mod kubelet;
+pub mod load_balancer;
 pub mod networkpolicy;
 pub mod node_access;
 pub mod node_selector;

@@ -10,10 +10,14 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
+
+use crate::load_balancer::LoadBalancer;
+use crate::scale_to_zero::Activation;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
@@ -67,6 +71,10 @@ pub struct Service {
     /// Whether the node's network answers there itself, for names: `kube-system/kube-dns`, unless users run name
     /// servers behind it.
     pub is_name_server: bool,
+    /// How long a connection waits for an endpoint, where the Service scales to zero.
+    pub activation_timeout: Option<Duration>,
+    /// What nodes do as the Service's load balancer.
+    pub load_balancer: Option<LoadBalancer>,
 }
 
 /// One port of a Service.
@@ -162,6 +170,26 @@ where
     routing
 }
 
+/// The routing of one Service, as [`routing`] has it.
+pub fn service_routing<E: Borrow<discovery::EndpointSlice>>(
+    object: &core::Service,
+    slices: &[E],
+) -> Option<Service> {
+    let slices: Vec<&discovery::EndpointSlice> = slices.iter().map(Borrow::borrow).collect();
+    service(object, &slices_by_service(&slices))
+}
+
+/// Namespace and name of the Service that a slice belongs to.
+pub fn service_of_slice(slice: &discovery::EndpointSlice) -> Option<(&str, &str)> {
+    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
+    Some((slice.metadata.namespace.as_deref().unwrap_or_default(), name))
+}
+
+/// The same as `namespace/name`: the buckets of the index of slices that is called [`SERVICE_NAME`].
+pub fn slice_bucket(slice: &discovery::EndpointSlice) -> Vec<String> {
+    service_of_slice(slice).map(|(namespace, name)| format!("{namespace}/{name}")).into_iter().collect()
+}
+
 /// Whether a change of a Node can change the routing: most do not, since every heartbeat
 /// changes its status.
 pub fn node_matters(old: &core::Node, new: &core::Node) -> bool {
@@ -173,10 +201,9 @@ type Slices<'a> = HashMap<(&'a str, &'a str), Vec<&'a discovery::EndpointSlice>>
 fn slices_by_service<'a>(slices: &[&'a discovery::EndpointSlice]) -> Slices<'a> {
     let mut all = Slices::new();
     for &slice in slices {
-        let labels = slice.metadata.labels.as_ref();
-        let Some(name) = labels.and_then(|labels| labels.get(SERVICE_NAME)) else { continue };
-        let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-        all.entry((namespace, name.as_str())).or_default().push(slice);
+        if let Some(service) = service_of_slice(slice) {
+            all.entry(service).or_default().push(slice);
+        }
     }
     all
 }
@@ -208,6 +235,8 @@ fn service(object: &core::Service, slices: &Slices<'_>) -> Option<Service> {
     if !service.cluster_ips.is_empty() {
         let claimed = spec.external_ips.iter().flatten();
         service.external_ips = claimed.filter_map(|text| text.parse().ok()).collect();
+        service.activation_timeout = Activation::of(object).map(|activation| activation.timeout);
+        service.load_balancer = LoadBalancer::of(object);
     }
     let slices = slices.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
     let ports = spec.ports.as_deref().unwrap_or_default();

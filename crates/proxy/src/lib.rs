@@ -7,30 +7,40 @@
 //! that cannot be opened becomes an event on its Service, and is tried again. The ports at which load
 //! balancers ask for a node's health are served here.
 //!
+//! Services that scale to zero cannot wait for that: their endpoints are sent one Service at a time, without a pause and
+//! at a cost that does not grow with the cluster. Their load goes the other way, from the network to the controller.
+//!
 //! State owned: what was sent last. It never decides where a connection goes: the rules are
 //! in `plan::services` and `plan::networkpolicy`, the choice per connection is the network's.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod health;
 mod lifeline;
+mod load;
 mod policies;
 mod problems;
 mod wire;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coracle_client::events::Recorder;
-use coracle_client::{Change, Informer, Informers, Subscription};
+use coracle_client::load::Reporter;
+use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_plan::health_check::health_checks;
 use coracle_plan::networkpolicy::Rules;
-use coracle_plan::services::{Routing, node_matters, routing};
+use coracle_plan::object;
+use coracle_plan::scale_to_zero::ACTIVATION;
+use coracle_plan::services::{self, Routing, SERVICE_NAME, node_matters, routing};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
@@ -46,6 +56,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// The longest pause: how stale a node's routing may be in a very large cluster.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
+/// Endpoints that were sent alone are followed by a full sync, which their names need, after this many pauses. So few
+/// wake-ups meet one that is under way.
+const FOLLOW_UP_PAUSES: u32 = 20;
 /// Pauses after a failed sync, doubling.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -102,8 +115,7 @@ impl Service {
         let policies = Policies::new(&self.informers);
         let work = async {
             cluster.synced().await;
-            let recorder = Recorder::new(self.client, COMPONENT, &self.config.node_name);
-            Proxy::new(self.config, cluster, policies, recorder).run().await;
+            Proxy::new(self.config, cluster, policies, self.client).run().await;
         };
         match shutdown.run_until_cancelled(work).await {
             Some(()) if !shutdown.is_cancelled() => Err(Error::InformersEnded),
@@ -130,6 +142,15 @@ impl Cluster {
 
     fn routing(&self) -> Routing {
         routing(&self.services.list(), &self.slices.list(), &self.nodes.list())
+    }
+
+    /// The Service of a slice, if it scales to zero.
+    fn activated_service(&self, slice: &EndpointSlice) -> Option<services::Service> {
+        let (namespace, name) = services::service_of_slice(slice)?;
+        let service = self.services.get(Some(namespace), name)?;
+        object::annotation(&service.metadata, ACTIVATION)?;
+        let slices = self.slices.by_index(SERVICE_NAME, &ObjectKey::of(&*service).to_string());
+        services::service_routing(&service, &slices)
     }
 
     /// The address of a node, once it has one.
@@ -159,21 +180,15 @@ struct Changes {
 struct Ended;
 
 impl Changes {
-    /// Waits for a change that may matter, and takes all that are there already.
-    async fn next(&mut self) -> Result<(), Ended> {
+    /// Waits for a change that may matter; the slice, if it is of one. Cancel safe.
+    async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, Ended> {
         loop {
-            let matters = tokio::select! {
-                change = self.services.next() => change.map(|_| true),
-                change = self.slices.next() => change.map(|_| true),
-                change = self.nodes.next() => change.as_ref().map(matters),
-            };
-            match matters {
-                None => return Err(Ended),
-                Some(true) => {
-                    self.drain();
-                    return Ok(());
-                }
-                Some(false) => {}
+            tokio::select! {
+                change = self.services.next() => return change.map(|_| None).ok_or(Ended),
+                change = self.slices.next() => return Ok(Some(Arc::clone(change.ok_or(Ended)?.object()))),
+                change = self.nodes.next() => if matters(&change.ok_or(Ended)?) {
+                    return Ok(None);
+                },
             }
         }
     }
@@ -201,19 +216,25 @@ struct Proxy {
     lifeline: Lifeline,
     problems: Problems,
     health: HealthServers,
+    client: kube::Client,
+    /// Reports load, from the first Service that scales to zero on.
+    load: Option<AbortOnDropHandle<()>>,
     generation: u64,
     /// What the network has; `None` when that is not known.
     sent: Option<(Routing, Option<Rules>)>,
 }
 
 impl Proxy {
-    fn new(config: Config, cluster: Cluster, policies: Policies, recorder: Recorder) -> Self {
+    fn new(config: Config, cluster: Cluster, policies: Policies, client: kube::Client) -> Self {
+        let recorder = Recorder::new(client.clone(), COMPONENT, &config.node_name);
         let channel = coracle_cri::connect_lazy(&config.network_endpoint);
         Self {
             network: NodeNetworkClient::new(channel),
             lifeline: Lifeline::new(&config.network_endpoint),
             problems: Problems::new(recorder.clone()),
             health: HealthServers::new(recorder),
+            client,
+            load: None,
             generation: 0,
             sent: None,
             config,
@@ -241,8 +262,7 @@ impl Proxy {
                     continue;
                 }
             };
-            tokio::time::sleep(pause).await;
-            if self.wait(&mut changes).await.is_err() {
+            if self.wait(&mut changes, pause).await.is_err() {
                 return;
             }
         }
@@ -256,21 +276,49 @@ impl Proxy {
         self.health.update(address, checks, &self.cluster.services).await;
     }
 
-    /// Waits for a reason to sync again.
-    async fn wait(&mut self, changes: &mut Changes) -> Result<(), Ended> {
-        tokio::select! {
-            change = changes.next() => change,
-            change = self.policies.next() => change.ok_or(Ended),
-            () = self.lifeline.lost() => {
-                info!("the node network has restarted");
-                self.sent = None;
-                Ok(())
-            }
-            () = tokio::time::sleep(PROBLEM_RETRY), if self.problems.any() || self.health.any_failed() => {
-                self.sent = None;
-                Ok(())
-            }
+    /// Waits for a reason to sync again, and at least for `pause`. Meanwhile it sends the endpoints that cannot wait.
+    async fn wait(&mut self, changes: &mut Changes, pause: Duration) -> Result<(), Ended> {
+        let earliest = Instant::now() + pause;
+        let retry = (self.problems.any() || self.health.any_failed()).then_some(earliest + PROBLEM_RETRY);
+        let mut due = retry;
+        while due.is_none_or(|due| Instant::now() < due) {
+            let wanted = tokio::select! {
+                change = changes.next() => match change? {
+                    Some(slice) if self.sync_endpoints(&slice).await => Instant::now() + pause * FOLLOW_UP_PAUSES,
+                    _ => earliest,
+                },
+                change = self.policies.next() => change.map(|()| earliest).ok_or(Ended)?,
+                () = self.lifeline.lost() => {
+                    info!("the node network has restarted");
+                    self.sent = None;
+                    earliest
+                }
+                () = sleep_until(due.unwrap_or(earliest)), if due.is_some() => break,
+            };
+            due = Some(due.map_or(wanted, |due| due.min(wanted)));
         }
+        if retry.is_some() && due == retry {
+            self.sent = None;
+        }
+        changes.drain();
+        Ok(())
+    }
+
+    /// Prepares for Services that scale to zero. Clusters without any pay for none of it.
+    fn start_activations(&mut self) {
+        self.cluster.slices.add_index(SERVICE_NAME, services::slice_bucket);
+        let reporter = Reporter::new(self.client.clone(), COMPONENT, &self.config.node_name);
+        self.load = Some(AbortOnDropHandle::new(tokio::spawn(load::report(self.network.clone(), reporter))));
+    }
+
+    /// Sends the endpoints of a slice's Service, if that scales to zero; whether the network has them now.
+    async fn sync_endpoints(&mut self, slice: &EndpointSlice) -> bool {
+        let Some(service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
+            return false;
+        };
+        self.sent = None;
+        let answer = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
+        matches!(answer.await, Ok(Ok(_)))
     }
 
     /// Sends the routing and what policies say, unless the network has it.
@@ -279,6 +327,10 @@ impl Proxy {
         self.lifeline.hold().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         self.policies.ready().await;
         let routing = self.cluster.routing();
+        if self.load.is_none() && routing.services.iter().any(|service| service.activation_timeout.is_some())
+        {
+            self.start_activations();
+        }
         let rules = self.policies.rules(&self.config.node_name, routing.name_server());
         let state = (routing, rules);
         if self.sent.as_ref() == Some(&state) {

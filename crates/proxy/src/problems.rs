@@ -1,4 +1,4 @@
-//! Node ports that could not be opened, as events on their Services. A problem is told when
+//! Node ports and ports of load balancers that could not be opened, as events on their Services. A problem is told when
 //! it appears or changes, not with every sync that meets it again.
 
 use coracle_client::Informer;
@@ -6,9 +6,6 @@ use coracle_client::events::{Recorder, Type};
 use coracle_cri::network::v1::PortProblem;
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use tracing::warn;
-
-/// Reason of the events.
-const REASON: &str = "NodePortUnavailable";
 
 /// The problems of the last sync.
 pub(crate) struct Problems {
@@ -21,9 +18,9 @@ impl Problems {
         Self { recorder, known: Vec::new() }
     }
 
-    /// Whether there are any.
+    /// Whether any port is to be tried again. One with a fallback is not: a process does not gain privileges.
     pub(crate) fn any(&self) -> bool {
-        !self.known.is_empty()
+        self.known.iter().any(|problem| problem.fallback_port == 0)
     }
 
     /// Takes in those of a sync.
@@ -34,15 +31,31 @@ impl Problems {
                 service = problem.service,
                 port = problem.node_port,
                 message = problem.message,
-                "node port not opened"
+                "port not opened"
             );
             let Some(service) = services.get(Some(&problem.namespace), &problem.service) else {
                 continue;
             };
-            let message = format!("node port {}: {}", problem.node_port, problem.message);
-            self.recorder.event(&reference(&service), Type::Warning, REASON, &message);
+            let (reason, message) = describe(problem);
+            self.recorder.event(&reference(&service), Type::Warning, reason, &message);
         }
         self.known = problems;
+    }
+}
+
+/// The reason and the message of the event.
+fn describe(problem: &PortProblem) -> (&'static str, String) {
+    let PortProblem { node_port: port, message, fallback_port, .. } = problem;
+    match (problem.is_load_balancer, fallback_port) {
+        (false, _) => ("NodePortUnavailable", format!("node port {port}: {message}")),
+        (true, 0) => ("LoadBalancerPortUnavailable", format!("port {port}: {message}")),
+        (true, _) => {
+            let advice = "`sudo sysctl net.ipv4.ip_unprivileged_port_start=80` on the node grants it from its next start";
+            (
+                "LoadBalancerPortFallback",
+                format!("port {port} is served at {fallback_port}: {message}; {advice}"),
+            )
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Routing and policies as the node network API carries them. Nothing is decided here.
 
 use coracle_cri::network::v1 as wire;
+use coracle_plan::load_balancer::LoadBalancer;
 use coracle_plan::networkpolicy::{Allowance, Block, Peers, PodRules, PortRange, Rules};
 use coracle_plan::services::{Endpoint, HostRoute, Node, Port, Protocol, Routing, Service};
 
@@ -21,12 +22,14 @@ pub(crate) fn request(
     }
 }
 
-fn service(service: &Service) -> wire::Service {
+pub(crate) fn service(service: &Service) -> wire::Service {
+    let balanced = service.load_balancer.as_ref().map_or(&[][..], |balancer| &balancer.ports);
+    let timeout_ms = service.activation_timeout.map_or(0, |timeout| timeout.as_millis());
     wire::Service {
         namespace: service.namespace.clone(),
         name: service.name.clone(),
         cluster_ips: service.cluster_ips.iter().map(ToString::to_string).collect(),
-        ports: service.ports.iter().map(port).collect(),
+        ports: service.ports.iter().map(|it| port(it, balanced.contains(&(it.protocol, it.port)))).collect(),
         external_local: service.external_local,
         internal_local: service.internal_local,
         affinity_timeout_s: service.affinity_timeout_s,
@@ -34,16 +37,27 @@ fn service(service: &Service) -> wire::Service {
         external_name: service.external_name.clone(),
         external_ips: service.external_ips.iter().map(ToString::to_string).collect(),
         is_name_server: service.is_name_server,
+        activation_timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
+        load_balancer: service.load_balancer.as_ref().map(load_balancer),
     }
 }
 
-fn port(port: &Port) -> wire::ServicePort {
+fn load_balancer(balancer: &LoadBalancer) -> wire::LoadBalancer {
+    wire::LoadBalancer {
+        node_addresses: balancer.node_addresses.iter().map(ToString::to_string).collect(),
+        virtual_addresses: balancer.virtual_addresses.iter().map(ToString::to_string).collect(),
+        source_ranges: balancer.source_ranges.iter().map(ToString::to_string).collect(),
+    }
+}
+
+fn port(port: &Port, load_balanced: bool) -> wire::ServicePort {
     wire::ServicePort {
         name: port.name.clone(),
         protocol: protocol(port.protocol).into(),
         port: port.port.into(),
         node_port: port.node_port.into(),
         endpoints: port.endpoints.iter().map(endpoint).collect(),
+        load_balanced,
     }
 }
 

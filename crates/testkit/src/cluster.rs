@@ -34,6 +34,15 @@ impl Builder {
         self
     }
 
+    /// Gives LoadBalancer Services addresses of a range, as `--load-balancer-range` does.
+    ///
+    /// # Errors
+    /// When `range` is no CIDR of IPv4.
+    pub fn load_balancer_range(mut self, range: &str) -> Result<Self> {
+        self.config.load_balancer_range = Some(range.parse()?);
+        Ok(self)
+    }
+
     /// How many masters; 1 by default.
     #[must_use]
     pub fn servers(mut self, servers: u16) -> Self {

@@ -127,8 +127,9 @@ impl Informers {
         if let Some(found) = started.get(&selection).and_then(|any| any.downcast_ref()) {
             return Informer::clone(found);
         }
+        let resource = ApiResource::erase::<K>(&K::DynamicType::default());
         let informer =
-            Informer::<K>::start(&self.shared.client, labels, fields, self.shared.shutdown.clone());
+            Informer::<K>::start(&self.shared.client, resource, labels, fields, self.shared.shutdown.clone());
         started.insert(selection, Box::new(informer.clone()));
         informer
     }
@@ -152,16 +153,21 @@ impl<K: Object> Clone for Informer<K> {
 }
 
 impl<K: Object> Informer<K> {
+    /// An informer of a kind that is known only at run time. It is not shared, and ends with `shutdown`. Must be called
+    /// inside a tokio runtime.
+    #[must_use]
+    pub fn of_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
+        Self::start(client, resource, None, None, shutdown)
+    }
+
     fn start(
         client: &kube::Client,
+        resource: ApiResource,
         labels: Option<&str>,
         fields: Option<&str>,
         shutdown: CancellationToken,
-    ) -> Self
-    where
-        K::DynamicType: Default,
-    {
-        let resource = Arc::new(ApiResource::erase::<K>(&K::DynamicType::default()));
+    ) -> Self {
+        let resource = Arc::new(resource);
         let store = Arc::new(Store::new(decode::<K>));
         let mut config = watcher::Config::default().streaming_lists();
         config.label_selector = labels.map(str::to_owned);
@@ -214,6 +220,12 @@ impl<K: Object> Informer<K> {
     #[must_use]
     pub fn list_in(&self, namespace: &str) -> Vec<Arc<K>> {
         self.all_typed(self.store.list_in(namespace))
+    }
+
+    /// The objects of a namespace whose names begin with `prefix`, ordered by name.
+    #[must_use]
+    pub fn list_prefixed(&self, namespace: &str, prefix: &str) -> Vec<Arc<K>> {
+        self.all_typed(self.store.list_prefixed(namespace, prefix))
     }
 
     /// How many objects there are.

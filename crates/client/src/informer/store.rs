@@ -247,6 +247,12 @@ impl Store {
         state.objects.get(namespace).map(|all| all.values().cloned().collect()).unwrap_or_default()
     }
 
+    pub(super) fn list_prefixed(&self, namespace: &str, prefix: &str) -> Vec<Held> {
+        let state = self.state.read();
+        let all = state.objects.get(namespace).into_iter().flat_map(|all| all.range(prefix.to_owned()..));
+        all.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, object)| object.clone()).collect()
+    }
+
     pub(super) fn add_index(&self, name: &'static str, keys: IndexKeys) {
         let mut guard = self.state.write();
         let state = &mut *guard;

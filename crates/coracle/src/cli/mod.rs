@@ -24,7 +24,7 @@ pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
 pub use parts::{ControllerManagerAlone, ProxyAlone, Remote, RuntimeAlone};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use security::SecurityArgs;
-pub use server::{DatastoreArgs, RegistryArgs, Server};
+pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
 pub use store::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
 pub use token::{TokenArgs, TokenCommand};
 pub use up::Up;

@@ -26,6 +26,9 @@ pub struct ControllerManagerAlone {
     /// stay empty.
     #[arg(long, value_name = "FILE")]
     pub service_account_private_key_file: Option<PathBuf>,
+    /// What the controllers hand out.
+    #[command(flatten)]
+    pub controllers: super::ControllerArgs,
 }
 
 /// `coracle proxy`.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::Args;
+use ipnet::Ipv4Net;
 
 use super::{DataDirArg, SecurityArgs};
 use crate::etcd::EtcdListen;
@@ -51,6 +52,18 @@ pub struct Server {
     /// The cluster's own images.
     #[command(flatten)]
     pub registry: RegistryArgs,
+    /// What the controllers hand out.
+    #[command(flatten)]
+    pub controllers: ControllerArgs,
+}
+
+/// What the controllers hand out.
+#[derive(Debug, Clone, Copy, Default, Args)]
+#[command(next_help_heading = "Controllers")]
+pub struct ControllerArgs {
+    /// Give each LoadBalancer Service an address of this range, and not those of the nodes.
+    #[arg(long, value_name = "CIDR")]
+    pub load_balancer_range: Option<Ipv4Net>,
 }
 
 /// An external etcd in place of the embedded store.

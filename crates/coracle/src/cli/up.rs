@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
+use super::{ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
 
 /// `coracle up`.
 #[derive(Debug, Args)]
@@ -44,6 +44,9 @@ pub struct Up {
     /// The cluster's own images.
     #[command(flatten)]
     pub registry: RegistryArgs,
+    /// What the controllers hand out.
+    #[command(flatten)]
+    pub controllers: ControllerArgs,
     /// What pods may do here.
     #[command(flatten)]
     pub node: NodeArgs,

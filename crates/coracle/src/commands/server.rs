@@ -14,6 +14,10 @@ use crate::store::Datastore;
 use crate::tasks::stop_deadline;
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()> {
+    anyhow::ensure!(
+        controllers || arguments.controllers.load_balancer_range.is_none(),
+        "--load-balancer-range is for the controllers: give it to `coracle controller-manager`"
+    );
     let masters = masters(&arguments)?;
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
@@ -30,6 +34,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security,
         registry: arguments.registry,
+        load_balancer_range: arguments.controllers.load_balancer_range,
     };
     let mut stop = std::pin::pin!(told_to_stop());
     let mut server = tokio::select! {

@@ -42,6 +42,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         datastore: Datastore::from_arguments(&arguments.datastore),
         security: arguments.security,
         registry: arguments.registry,
+        load_balancer_range: arguments.controllers.load_balancer_range,
         node: arguments.node.settings(),
     };
     let mut stop = std::pin::pin!(told_to_stop());

@@ -216,12 +216,11 @@ async fn make_environment(
         tracing::warn!(pod = %entry.id.name, container = %name, "starts without variables of Services");
     }
     let namespace = entry.id.namespace.as_str();
-    let mut services = match namespace {
-        "default" => Vec::new(),
-        _ => workers.services.get(Some("default"), "kubernetes").into_iter().collect(),
-    };
-    services.extend(workers.services.list_in(namespace));
     let links = state.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    let mut services = if links { workers.services.list_in(namespace) } else { Vec::new() };
+    if !links || namespace != "default" {
+        services.extend(workers.services.get(Some("default"), "kubernetes"));
+    }
     let visible = visible_services(services.iter().map(|s| &**s), namespace, links);
     let facts = workers.node.facts();
     let hostname = identity::shown_hostname(config, &entry.id, &state.pod);

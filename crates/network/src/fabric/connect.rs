@@ -3,15 +3,17 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
+use coracle_cri::network::v1::Protocol;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::activation::{Picker, ServiceCall};
 use super::{BacklogPlace, CONNECT_TIMEOUT, Fabric, Speaker};
 use crate::error::Error;
+use crate::load::Counted;
 use crate::pipe;
 use crate::pod::Pod;
 use crate::ports::PortLease;
@@ -26,6 +28,12 @@ pub(crate) enum Inward {
     Pod { place: BacklogPlace, to: SocketAddr, from: SocketAddr },
     /// To another node, or back to the host: somebody has to carry the bytes.
     Elsewhere(Stream),
+}
+
+/// Where a port of the node leads that a pod connects to.
+enum BehindNode {
+    NodePort(Arc<PortRoute>),
+    HostPort(SocketAddr),
 }
 
 impl Fabric {
@@ -47,16 +55,22 @@ impl Fabric {
         };
         let from = SocketAddr::new(source, lease.port());
         let speaker = Speaker::Pod(pod);
-        let io = if let Some(target) = behind {
-            self.reach(&self.routes(), speaker, from, target).await?
-        } else if own && pod.spec.shares_host && !pod.listens(to, false) {
-            self.connect_host(to, to).await?
-        } else if own {
-            Io::Pipe(self.deliver(pod, to, from).await?)
-        } else {
-            self.open(speaker, from, to).await?
+        let (io, load) = match behind {
+            Some(BehindNode::NodePort(route)) => {
+                let call = ServiceCall { origin: Origin::Internal, client: pod.ip, to };
+                let picker = Picker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
+                self.reach_service(picker, speaker, from).await?
+            }
+            Some(BehindNode::HostPort(target)) => {
+                (self.reach(&self.routes(), speaker, from, target).await?, None)
+            }
+            None if !own => self.open(speaker, from, to).await?,
+            None if pod.spec.shares_host && !pod.listens(to, false) => {
+                (self.connect_host(to, to).await?, None)
+            }
+            None => (Io::Pipe(self.deliver(pod, to, from).await?), None),
         };
-        Ok(Stream::new(io, from, to, Some(lease)))
+        Ok(Stream::new(io, from, to, Some(lease)).with_load(load))
     }
 
     /// Whether a pod means another node of this machine by an address among those of loopback.
@@ -98,14 +112,14 @@ impl Fabric {
     }
 
     /// Where a node port or host port leads that a pod connects to.
-    fn behind_node(&self, pod: &Pod, to: SocketAddr) -> Option<SocketAddr> {
+    fn behind_node(&self, pod: &Pod, to: SocketAddr) -> Option<BehindNode> {
         if !self.is_node(pod, to, false) {
             return None;
         }
         if let Some(route) = self.routes().node_ports.get(&to.port()) {
-            return route.pick(Origin::Internal, pod.ip, Instant::now());
+            return Some(BehindNode::NodePort(Arc::clone(route)));
         }
-        self.behind_host_port(to, false)
+        self.behind_host_port(to, false).map(BehindNode::HostPort)
     }
 
     /// Where a port of a node leads that a pod in its network listens at, or that is some pod's host port. At
@@ -127,14 +141,35 @@ impl Fabric {
         })
     }
 
-    /// Where a connection leads that came to a node port from the host network.
-    pub(crate) async fn behind_node_port(&self, port: u16, client: SocketAddr) -> Result<Inward, Error> {
-        let to = SocketAddr::new(self.inner.config.node_ip, port);
+    /// Where a connection leads that came from the host network to a node port, or to a load balancer.
+    pub(crate) async fn behind_node_port(
+        &self,
+        to: SocketAddr,
+        client: SocketAddr,
+    ) -> Result<(Inward, Option<Counted>), Error> {
+        let node = self.inner.config.node_ip;
+        let route =
+            self.routes().at_host(Protocol::Tcp, node, to).cloned().ok_or(Error::ConnectionRefused(to))?;
+        let call = ServiceCall { origin: Origin::External, client: client.ip(), to };
+        let mut picker = Picker::new(self, &route, call, |routes| routes.at_host(Protocol::Tcp, node, to));
+        loop {
+            let target = picker.pick().await?;
+            match self.lead_inward(route.external_policy, client, target).await {
+                Ok(inward) => return Ok((inward, picker.into_load())),
+                Err(error) => picker.retry(error).await?,
+            }
+        }
+    }
+
+    /// Leads a connection of the host network to an endpoint.
+    async fn lead_inward(
+        &self,
+        policy: Policy,
+        client: SocketAddr,
+        target: SocketAddr,
+    ) -> Result<Inward, Error> {
         let routes = self.routes();
-        let route = routes.at_node(&to).ok_or(Error::ConnectionRefused(to))?;
-        let target =
-            route.pick(Origin::External, client.ip(), Instant::now()).ok_or(Error::ConnectionRefused(to))?;
-        let from = match route.external_policy {
+        let from = match policy {
             Policy::Local => client,
             Policy::Cluster => self.node_source(),
         };
@@ -158,23 +193,44 @@ impl Fabric {
         Ok(Inward::Pod { place: self.reserve(&pod, to).await?, to, from })
     }
 
-    /// Connects to a Service or an address.
+    /// Connects to a Service or an address. With the connection comes what counts it, where it is load.
     pub(super) async fn open(
         &self,
         speaker: Speaker<'_>,
         from: SocketAddr,
         to: SocketAddr,
-    ) -> Result<Io, Error> {
+    ) -> Result<(Io, Option<Counted>), Error> {
         let routes = self.routes();
-        let target = match routes.service(&to) {
-            Some(route) if route.is_name_server => return self.connect_name_server(speaker, from, to).await,
+        let picker = match routes.service(&to) {
+            Some(route) if route.is_name_server => {
+                return Ok((self.connect_name_server(speaker, from, to).await?, None));
+            }
             Some(route) => {
-                route.pick(Origin::Internal, from.ip(), Instant::now()).ok_or(Error::ConnectionRefused(to))?
+                let call = ServiceCall { origin: Origin::Internal, client: from.ip(), to };
+                Picker::new(self, route, call, |routes| routes.service(&to))
             }
             None if routes.is_service_ip(&to.ip()) => return Err(Error::ConnectionRefused(to)),
-            None => to,
+            None => return Ok((self.reach(&routes, speaker, from, to).await?, None)),
         };
-        self.reach(&routes, speaker, from, target).await
+        // A connection that is held must not keep a snapshot alive.
+        drop(routes);
+        self.reach_service(picker, speaker, from).await
+    }
+
+    /// Connects to an endpoint of a Service.
+    async fn reach_service(
+        &self,
+        mut picker: Picker<'_, impl Fn(&Routes) -> Option<&Arc<PortRoute>>>,
+        speaker: Speaker<'_>,
+        from: SocketAddr,
+    ) -> Result<(Io, Option<Counted>), Error> {
+        loop {
+            let target = picker.pick().await?;
+            match self.reach(&self.routes(), speaker, from, target).await {
+                Ok(io) => return Ok((io, picker.into_load())),
+                Err(error) => picker.retry(error).await?,
+            }
+        }
     }
 
     /// Connects to an address that is no Service's, if the policies of both sides let it.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
+use coracle_cri::network::v1::Protocol;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::sync::DropGuard;
@@ -104,12 +105,13 @@ impl Conversation {
 
     /// The pod that the client talks to: the same as `before` for as long as it is there.
     fn partner(&self, before: Option<SocketAddr>) -> Option<SocketAddr> {
-        if let Inside::Pod(_, to) = self.inside {
-            return Some(to);
-        }
+        let at = match self.inside {
+            Inside::Pod(_, to) => return Some(to),
+            Inside::Service(at) => at,
+        };
         let routes = self.fabric.routes();
-        let route = routes.datagrams_at_node(&self.far.local_addr().ok()?)?;
-        let known = before.filter(|pod| route.external.contains(pod));
+        let route = routes.at_host(Protocol::Udp, self.fabric.inner.config.node_ip, at)?;
+        let known = before.filter(|pod| route.still_leads_to(Origin::External, self.client.ip(), *pod));
         known.or_else(|| route.pick(Origin::External, self.client.ip(), Instant::now()))
     }
 }

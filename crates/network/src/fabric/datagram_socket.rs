@@ -115,16 +115,14 @@ impl DatagramSocket {
         let target = match behind_node.or_else(|| routes.datagram_service(&to)) {
             Some(route) if route.is_name_server => return self.query(&bytes, to),
             Some(route) => {
-                let now = Instant::now();
+                let (now, client) = (Instant::now(), self.address());
                 let known = self.services.get(&to).filter(|(endpoint, since)| {
-                    now.duration_since(*since) < CONVERSATION && route.internal.contains(endpoint)
+                    now.duration_since(*since) < CONVERSATION
+                        && route.still_leads_to(Origin::Internal, client, *endpoint)
                 });
                 let endpoint = match known {
                     Some((endpoint, _)) => *endpoint,
-                    None => {
-                        let client = self.address();
-                        route.pick(Origin::Internal, client, now).ok_or(Error::ConnectionRefused(to))?
-                    }
+                    None => route.pick(Origin::Internal, client, now).ok_or(Error::ConnectionRefused(to))?,
                 };
                 remember(&mut self.services, to, (endpoint, now), |(_, since)| *since);
                 endpoint

@@ -1,8 +1,10 @@
 //! Node ports and host ports: listening sockets of the host network whose connections lead
 //! inside. Node ports lead to a Service's endpoints and are opened and closed by syncs; which
 //! endpoint answers is decided per connection from the snapshot of that moment. Host ports lead
-//! to one pod and live as long as it is attached. Those for datagrams are served by `datagram_ports`.
+//! to one pod and live as long as it is attached. The ports of load balancers are node ports with an address and a
+//! number of the Service's choice. Those for datagrams are served by `datagram_ports`.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
@@ -30,24 +32,37 @@ const CONNECTIONS_MAX: usize = 4096;
 /// Pause after a failed accept, such as one for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// For each port that takes a privilege, the one that a load balancer serves it at where the process has none.
+const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+
 /// The node ports for TCP of the last sync: `None` for one that is open, or why it is not.
 pub type NodePortStates = BTreeMap<u16, Option<String>>;
 
 /// Where a socket of the host leads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Inside {
-    /// To the endpoints of the Service with this port of the node.
-    Service(u16),
+    /// To the endpoints of the Service with this address and port of the host.
+    Service(SocketAddr),
     /// To where the pod with this address listens.
     Pod(IpAddr, SocketAddr),
+}
+
+/// A socket of the host that a Service wants.
+type HostSocket = (Protocol, SocketAddr);
+
+#[derive(Debug)]
+struct OpenPort {
+    /// Ends its task, and so closes its socket.
+    _guard: DropGuard,
+    /// The port that was opened in its place, if any.
+    fallback: Option<u16>,
 }
 
 /// The open node ports.
 #[derive(Debug)]
 pub(crate) struct NodePorts {
     address: IpAddr,
-    /// The guard of each port ends its task, and so closes its socket.
-    open: Mutex<HashMap<(Protocol, u16), DropGuard>>,
+    open: Mutex<HashMap<HostSocket, OpenPort>>,
     places: Arc<Semaphore>,
     states: watch::Sender<NodePortStates>,
 }
@@ -92,42 +107,73 @@ impl NodePorts {
 
     /// Makes the open ports those of the snapshot; tells which could not be opened.
     pub(crate) fn reconcile(&self, fabric: &Fabric, routes: &Routes) -> Vec<PortProblem> {
-        let streams = routes.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
-        let datagrams = routes.datagram_node_ports.iter();
-        let datagrams = datagrams.map(|(port, route)| ((Protocol::Udp, *port), route));
-        // Where a Service claims an address of this node; node ports come first.
-        let claimed = routes.all_at(self.address);
-        let wanted: BTreeMap<(Protocol, u16), &Arc<PortRoute>> =
-            claimed.chain(streams).chain(datagrams).collect();
+        let wanted = self.wanted(routes);
+        let is_balanced = |socket: &HostSocket| {
+            let routes = routes.load_balancers.get(socket).zip(wanted.get(socket));
+            routes.is_some_and(|(balanced, wanted)| Arc::ptr_eq(balanced, wanted))
+        };
         let mut open = self.open.lock();
-        open.retain(|port, _| wanted.contains_key(port));
-        let mut problems = Vec::new();
-        for ((protocol, port), route) in wanted {
-            if open.contains_key(&(protocol, port)) {
-                continue;
-            }
-            let address = SocketAddr::new(self.address, port);
-            match self.listen(fabric, protocol, address, Inside::Service(port)) {
-                Ok(guard) => {
-                    open.insert((protocol, port), guard);
+        open.retain(|socket, _| wanted.contains_key(socket));
+        let (mut problems, mut states) = (Vec::new(), NodePortStates::new());
+        for (&socket, route) in &wanted {
+            let (protocol, at) = socket;
+            let is_load_balancer = is_balanced(&socket);
+            let fallback = FALLBACK_PORTS.iter().find(|(port, _)| is_load_balancer && *port == at.port());
+            let fallback = fallback.map(|(_, port)| SocketAddr::new(at.ip(), *port));
+            let fallback = fallback.filter(|at| !wanted.contains_key(&(protocol, *at)));
+            let opened = match open.entry(socket) {
+                Entry::Occupied(port) => Ok(port.get().fallback),
+                Entry::Vacant(free) => {
+                    self.open_port(fabric, socket, fallback).map(|it| free.insert(it).fallback)
                 }
-                Err(error) => problems.push(PortProblem {
-                    namespace: route.id.namespace.clone(),
-                    service: route.id.service.clone(),
-                    protocol: protocol.into(),
-                    node_port: u32::from(port),
-                    message: format!("cannot listen on {address}: {error}"),
-                }),
+            };
+            if protocol == Protocol::Tcp && !is_load_balancer {
+                states.insert(at.port(), opened.clone().err());
             }
+            let (message, fallback_port) = match opened {
+                Ok(None) => continue,
+                Ok(Some(port)) => (format!("no permission to listen on {at}"), port.into()),
+                Err(message) => (message, 0),
+            };
+            problems.push(PortProblem { is_load_balancer, fallback_port, ..problem(route, socket, message) });
         }
-        let streams = open.keys().filter(|(protocol, _)| *protocol == Protocol::Tcp);
-        let mut states: NodePortStates = streams.map(|(_, port)| (*port, None)).collect();
-        for problem in problems.iter().filter(|problem| problem.protocol() == Protocol::Tcp) {
-            let port = u16::try_from(problem.node_port).unwrap_or_default();
-            states.insert(port, Some(problem.message.clone()));
+        for (&socket, route) in routes.load_balancers.iter().filter(|(socket, _)| !is_balanced(socket)) {
+            let message = format!("{} is a node port", socket.1);
+            problems.push(PortProblem { is_load_balancer: true, ..problem(route, socket, message) });
         }
         self.states.send_replace(states);
         problems
+    }
+
+    /// The sockets that Services want, with the precedence of [`Routes::at_host`].
+    fn wanted<'a>(&self, routes: &'a Routes) -> BTreeMap<HostSocket, &'a Arc<PortRoute>> {
+        let here = |((protocol, port), route)| ((protocol, SocketAddr::new(self.address, port)), route);
+        let streams = routes.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
+        let datagrams =
+            routes.datagram_node_ports.iter().map(|(port, route)| ((Protocol::Udp, *port), route));
+        let mut wanted: BTreeMap<_, _> = routes.all_at(self.address).map(here).collect();
+        wanted.extend(routes.load_balancers.iter().map(|(socket, route)| (*socket, route)));
+        wanted.extend(streams.chain(datagrams).map(here));
+        wanted
+    }
+
+    /// Opens a Service's socket, or its `fallback` where the process may not.
+    fn open_port(
+        &self,
+        fabric: &Fabric,
+        (protocol, at): HostSocket,
+        fallback: Option<SocketAddr>,
+    ) -> Result<OpenPort, String> {
+        let listen = |address| self.listen(fabric, protocol, address, Inside::Service(at));
+        match (listen(at), fallback) {
+            (Ok(guard), _) => Ok(OpenPort { _guard: guard, fallback: None }),
+            (Err(error), Some(fallback)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                let failed =
+                    |error| format!("no permission to listen on {at}, and cannot on {fallback}: {error}");
+                Ok(OpenPort { _guard: listen(fallback).map_err(failed)?, fallback: Some(fallback.port()) })
+            }
+            (Err(error), _) => Err(format!("cannot listen on {at}: {error}")),
+        }
     }
 
     /// Closes every port.
@@ -157,6 +203,17 @@ impl NodePorts {
             stopped.run_until_cancelled_owned(acceptor.serve(socket)).await;
         });
         Ok(stop.drop_guard())
+    }
+}
+
+fn problem(route: &PortRoute, (protocol, at): HostSocket, message: String) -> PortProblem {
+    PortProblem {
+        namespace: route.id.namespace.clone(),
+        service: route.id.service.clone(),
+        protocol: protocol.into(),
+        node_port: u32::from(at.port()),
+        message,
+        ..PortProblem::default()
     }
 }
 
@@ -194,21 +251,22 @@ async fn lead(
     turn: OwnedSemaphorePermit,
 ) {
     let found = match inside {
-        Inside::Service(port) => fabric.behind_node_port(port, from).await,
-        Inside::Pod(pod, to) => fabric.admit_to_pod(pod, to, from).await,
+        Inside::Service(at) => fabric.behind_node_port(at, from).await,
+        Inside::Pod(pod, to) => fabric.admit_to_pod(pod, to, from).await.map(|inward| (inward, None)),
     };
     if found.is_ok() {
         // Without it small writes wait for acknowledgements; nothing else depends on it.
         let _ = client.set_nodelay(true);
     }
     match found {
-        Ok(Inward::Pod { place, to, from }) => {
-            drop(place.send(Box::new(Stream::new(Io::Host(client), to, from, None).counted_as(turn))));
+        Ok((Inward::Pod { place, to, from }, load)) => {
+            let stream = Stream::new(Io::Host(client), to, from, None).counted_as(turn).with_load(load);
+            drop(place.send(Box::new(stream)));
         }
-        Ok(Inward::Elsewhere(stream)) => {
+        Ok((Inward::Elsewhere(stream), load)) => {
             let stop = fabric.inner.stop.clone();
             drop(fabric);
-            relay(client, stream, &stop).await;
+            relay(client, stream.with_load(load), &stop).await;
         }
         Err(error) => {
             debug!(?inside, %error, "a connection from the host was refused");

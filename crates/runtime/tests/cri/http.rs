@@ -267,6 +267,7 @@ async fn caller_reaches_a_service_by_name() {
         name: "hello".to_owned(),
         cluster_ips: vec!["10.0.0.10".to_owned()],
         ports: vec![ServicePort {
+            load_balanced: false,
             name: "http".to_owned(),
             protocol: 1,
             port: 80,

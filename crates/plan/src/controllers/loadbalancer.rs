@@ -1,0 +1,289 @@
+//! Addresses for Services of type LoadBalancer: those of the Ready nodes, where each port is one Service's, or one of a
+//! configured range for each Service. What nodes make of a status is in [`crate::load_balancer`].
+//!
+//! All such Services are planned together, and their statuses are the only state. A Service keeps the ports and the
+//! address that it has; what is free goes to the oldest that asks. There is no finalizer: nothing outside of the cluster
+//! has to be cleaned up.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, PortStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+
+use crate::action::{Plan, Severity, Write};
+use crate::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
+use crate::object;
+use crate::scale_to_zero::ACTIVATION;
+
+/// On a Node that is to be no load balancer.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The condition of a Service that has not got all that it asks for.
+const CONDITION: &str = "LoadBalancerError";
+/// Errors of a port in the status.
+const PORT_IN_USE: &str = "coracle.dev/PortInUse";
+const UNSUPPORTED_PROTOCOL: &str = "coracle.dev/UnsupportedProtocol";
+
+/// What the decision depends on.
+#[derive(Debug, Clone, Default)]
+pub struct Snapshot {
+    /// Every Service that [`concerns`] the controller, with its slices.
+    pub services: Vec<(Arc<Service>, Vec<Arc<EndpointSlice>>)>,
+    /// Every Node.
+    pub nodes: Vec<Arc<Node>>,
+    /// Where addresses come from. `None`: they are the nodes'.
+    pub range: Option<Ipv4Net>,
+}
+
+/// Whether a Service is ours, or was and still has our condition.
+#[must_use]
+pub fn concerns(service: &Service) -> bool {
+    is_ours(service) || condition(service).is_some()
+}
+
+/// The address at which a node is a load balancer; `None` for one that is not Ready, or excluded.
+#[must_use]
+pub fn node_address(node: &Node) -> Option<IpAddr> {
+    if object::label(&node.metadata, EXCLUDED).is_some() || object::is_deleting(&node.metadata) {
+        return None;
+    }
+    let status = node.status.as_ref()?;
+    status.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "True")?;
+    status.addresses.iter().flatten().find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+}
+
+/// Brings the statuses of all load balancers up to date.
+#[must_use]
+pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
+    let mut plan = Plan::default();
+    let (mut ours, former): (Vec<_>, Vec<_>) =
+        snapshot.services.iter().partition(|(service, _)| is_ours(service));
+    for (service, _) in former {
+        let is_others = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+        let ingress = if is_others { ingress(service).to_vec() } else { Vec::new() };
+        publish(&mut plan, service, Assignment { ingress, problem: None }, now);
+    }
+    ours.sort_by_key(|(service, _)| (service.metadata.creation_timestamp.clone(), full_name(service)));
+    let mut allocator = Allocator::new(snapshot, ours.iter().map(|(service, _)| &**service));
+    for (service, slices) in ours {
+        let assignment = match snapshot.range {
+            _ if snapshot.nodes.is_empty() => without_nodes(service),
+            Some(range) => allocator.in_range(service, range),
+            None => allocator.on_nodes(service, slices),
+        };
+        publish(&mut plan, service, assignment, now);
+    }
+    plan
+}
+
+/// What a Service gets.
+struct Assignment {
+    ingress: Vec<LoadBalancerIngress>,
+    /// The reason and the message for what it does not get.
+    problem: Option<(&'static str, String)>,
+}
+
+impl Assignment {
+    fn no_address(message: String) -> Self {
+        Self { ingress: Vec::new(), problem: Some(("AddressUnavailable", message)) }
+    }
+}
+
+/// Who has which port of the nodes and which address of the range, by `namespace/name`.
+struct Allocator<'a> {
+    /// The load balancers among the nodes, by name.
+    nodes: BTreeMap<&'a str, IpAddr>,
+    ports: HashMap<(String, i32), String>,
+    addresses: HashMap<Ipv4Addr, String>,
+}
+
+impl<'a> Allocator<'a> {
+    /// With what the `services` have and still ask for.
+    fn new(snapshot: &'a Snapshot, services: impl Iterator<Item = &'a Service>) -> Self {
+        let nodes = snapshot.nodes.iter();
+        let nodes =
+            nodes.filter_map(|node| Some((object::name(&node.metadata), node_address(node)?))).collect();
+        let mut allocator = Self { nodes, ports: HashMap::new(), addresses: HashMap::new() };
+        for service in services {
+            let Some(entry) = ingress(service).first() else { continue };
+            let served = entry.ports.as_deref().unwrap_or_default();
+            for port in ports(service).into_iter().filter(|port| served.contains(port)) {
+                allocator.ports.entry((port.protocol, port.port)).or_insert_with(|| full_name(service));
+            }
+            if let Some(address) = kept_address(service) {
+                allocator.addresses.entry(address).or_insert_with(|| full_name(service));
+            }
+        }
+        allocator
+    }
+
+    fn on_nodes(&mut self, service: &Service, slices: &[Arc<EndpointSlice>]) -> Assignment {
+        let requested = requested_address(service);
+        let is_requested = |address: &IpAddr| requested.is_none_or(|text| text.parse() == Ok(*address));
+        if let Some(requested) = requested.filter(|_| !self.nodes.values().any(is_requested)) {
+            return Assignment::no_address(format!(
+                "loadBalancerIP {requested} is not the address of a Ready node"
+            ));
+        }
+        let (name, mut ports, mut conflicts) = (full_name(service), ports(service), Vec::new());
+        for port in ports.iter_mut().filter(|port| port.error.is_none()) {
+            let holder = self.ports.entry((port.protocol.clone(), port.port)).or_insert_with(|| name.clone());
+            if *holder != name {
+                conflicts.push(format!("port {}/{} is in use by Service {holder}", port.port, port.protocol));
+                port.error = Some(PORT_IN_USE.to_owned());
+            }
+        }
+        let nodes = self
+            .nodes
+            .iter()
+            .filter(|(node, address)| is_requested(address) && serves(service, slices, node));
+        let addresses: BTreeSet<IpAddr> = nodes.map(|(_, address)| *address).collect();
+        assign(addresses, NODE_ADDRESS, &ports, conflicts)
+    }
+
+    fn in_range(&mut self, service: &Service, range: Ipv4Net) -> Assignment {
+        let name = full_name(service);
+        let is_own =
+            |address: &Ipv4Addr| range.contains(address) && self.addresses.get(address) == Some(&name);
+        let address = match (kept_address(service).filter(is_own), requested_address(service)) {
+            (Some(kept), _) => Ok(kept),
+            (None, Some(text)) => {
+                let address = text.parse().ok().filter(|address: &Ipv4Addr| range.contains(address));
+                address.ok_or_else(|| format!("loadBalancerIP {text} is not in the range {range}"))
+            }
+            (None, None) => {
+                let free = range.hosts().find(|address| !self.addresses.contains_key(address));
+                free.ok_or_else(|| format!("no address of the range {range} is free"))
+            }
+        };
+        let address = match address {
+            Ok(address) => address,
+            Err(message) => return Assignment::no_address(message),
+        };
+        let holder = self.addresses.entry(address).or_insert_with(|| name.clone());
+        if *holder != name {
+            return Assignment::no_address(format!("loadBalancerIP {address} is in use by Service {holder}"));
+        }
+        assign([address.into()].into(), VIRTUAL_ADDRESS, &ports(service), Vec::new())
+    }
+}
+
+/// Nothing is assigned, and only the addresses of nodes that are gone are taken back.
+fn without_nodes(service: &Service) -> Assignment {
+    let mut ingress = ingress(service).to_vec();
+    ingress.retain(|entry| entry.ip_mode.as_deref() != Some(NODE_ADDRESS) || entry.ports.is_none());
+    Assignment { ingress, problem: None }
+}
+
+/// A Service without a single port that is served stays pending.
+fn assign(
+    addresses: BTreeSet<IpAddr>,
+    mode: &str,
+    ports: &[PortStatus],
+    mut problems: Vec<String>,
+) -> Assignment {
+    let unsupported = ports.iter().filter(|port| port.error.as_deref() == Some(UNSUPPORTED_PROTOCOL));
+    problems.extend(
+        unsupported.map(|port| format!("port {}/{} is neither TCP nor UDP", port.port, port.protocol)),
+    );
+    let is_served = ports.iter().any(|port| port.error.is_none());
+    let entry = |address: IpAddr| LoadBalancerIngress {
+        ip: Some(address.to_string()),
+        ip_mode: Some(mode.to_owned()),
+        ports: Some(ports.to_vec()),
+        hostname: None,
+    };
+    Assignment {
+        ingress: addresses.into_iter().filter(|_| is_served).map(entry).collect(),
+        problem: (!problems.is_empty()).then(|| ("PortUnavailable", problems.join("; "))),
+    }
+}
+
+/// Whether a node answers for a Service. With a Local policy it needs a ready endpoint, unless none is there before
+/// somebody connects.
+fn serves(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> bool {
+    let policy = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref());
+    if policy != Some("Local") || object::annotation(&service.metadata, ACTIVATION).is_some() {
+        return true;
+    }
+    slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).any(|endpoint| {
+        let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
+        is_ready && endpoint.node_name.as_deref() == Some(node)
+    })
+}
+
+/// Writes an assignment to the status, unless it is there, and tells what is new.
+fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Timestamp) {
+    let has_moved = assignment.ingress != ingress(service);
+    let told = condition(service).map(|condition| condition.message.as_str());
+    let has_new_problem = assignment.problem.as_ref().map(|(_, message)| message.as_str()) != told;
+    if !has_moved && !has_new_problem {
+        return;
+    }
+    let addresses: Vec<&str> = assignment.ingress.iter().filter_map(|entry| entry.ip.as_deref()).collect();
+    let addresses = addresses.join(", ");
+    let mut updated = service.clone();
+    let status = updated.status.get_or_insert_default();
+    status.load_balancer =
+        Some(LoadBalancerStatus { ingress: Some(assignment.ingress).filter(|it| !it.is_empty()) });
+    if has_new_problem {
+        let conditions = status.conditions.get_or_insert_default();
+        conditions.retain(|condition| condition.type_ != CONDITION);
+        conditions.extend(assignment.problem.iter().map(|(reason, message)| Condition {
+            type_: CONDITION.to_owned(),
+            status: "True".to_owned(),
+            reason: (*reason).to_owned(),
+            message: message.clone(),
+            last_transition_time: Time(now),
+            observed_generation: None,
+        }));
+    }
+    plan.write(Write::update_status(&updated));
+    if has_moved && !addresses.is_empty() {
+        let message = format!("Load balancer is at {addresses}");
+        plan.event(object::reference(service), Severity::Normal, "EnsuredLoadBalancer", message);
+    }
+    if let Some((_, message)) = assignment.problem.filter(|_| has_new_problem) {
+        plan.event(object::reference(service), Severity::Warning, "SyncLoadBalancerFailed", message);
+    }
+}
+
+/// The ports that a Service asks for, as its status shows them where they are free.
+fn ports(service: &Service) -> Vec<PortStatus> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let ports = ports.map(|port| {
+        let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
+        let error = (protocol != "TCP" && protocol != "UDP").then(|| UNSUPPORTED_PROTOCOL.to_owned());
+        PortStatus { port: port.port, protocol, error }
+    });
+    ports.collect()
+}
+
+/// The address that a Service has, unless it asks for another.
+fn kept_address(service: &Service) -> Option<Ipv4Addr> {
+    let address = ingress(service).first()?.ip.as_deref()?;
+    requested_address(service).is_none_or(|requested| requested == address).then(|| address.parse().ok())?
+}
+
+fn requested_address(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
+}
+
+fn condition(service: &Service) -> Option<&Condition> {
+    service.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == CONDITION)
+}
+
+fn full_name(service: &Service) -> String {
+    format!(
+        "{}/{}",
+        service.metadata.namespace.as_deref().unwrap_or_default(),
+        object::name(&service.metadata)
+    )
+}

@@ -1,0 +1,45 @@
+//! Scale to zero: a workload with the annotation [`IDLE_TIME`] has as many pods as the concurrency at its Services needs,
+//! and none after that time without any. What nodes see and report is in [`crate::scale_to_zero`].
+//!
+//! There are three decisions: a workload's size ([`plan_workload`]), a Service's activation ([`plan_service`]), and the end
+//! of a report that is not renewed ([`plan_report`]). Times are kept in memory only. Without them, as after a change of
+//! leader, every period starts again, so nothing is scaled down early.
+
+mod replicas;
+mod service;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+
+pub use replicas::{Decision, History, WorkloadSnapshot, plan_workload};
+pub use service::{ServiceSnapshot, blocker, can_activate, plan_service};
+pub use settings::IDLE_TIME;
+pub use workload::{ScalePaths, Workload};
+
+use crate::action::{Plan, Target, Write};
+use crate::scale_to_zero::REPORT_TTL;
+
+/// Deletes a report that has not changed for its time to live, so that the load of a dead node stops counting.
+/// `seen_at` is by the controller's clock: that of the node may be wrong.
+#[must_use]
+pub fn plan_report(report: &Lease, seen_at: Timestamp, now: Timestamp) -> Plan {
+    let mut plan = Plan::default();
+    let expiry = replicas::after(seen_at, REPORT_TTL);
+    if now < expiry {
+        plan.requeue(expiry);
+        return plan;
+    }
+    plan.write(Write::Delete {
+        target: Target::of(report),
+        uid: report.metadata.uid.clone(),
+        resource_version: report.metadata.resource_version.clone(),
+        propagation: None,
+        grace_s: None,
+        narration: None,
+    });
+    plan
+}

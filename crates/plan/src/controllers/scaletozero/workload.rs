@@ -1,0 +1,137 @@
+//! What the controller needs to know of a workload, whatever its kind.
+
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::core::v1::{ObjectReference, PodTemplateSpec, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::settings::Settings;
+use crate::action::{Kind, Target};
+use crate::object::{self, Labels};
+
+/// The condition of a workload whose pods are refused, as by a quota.
+const REPLICA_FAILURE: &str = "ReplicaFailure";
+
+/// Something with a scale subresource that asks to be scaled to zero.
+#[derive(Debug, Clone)]
+pub struct Workload {
+    /// Which it is.
+    pub target: Target,
+    /// Its uid.
+    pub uid: String,
+    /// The labels of its pods, by which Services select them.
+    pub pod_labels: Labels,
+    /// The pods that it is to have.
+    pub replicas: i32,
+    pub(super) resource_version: Option<String>,
+    pub(super) settings: Settings,
+    /// Whether a new revision is on its way. Scaling down would make its rollout look complete.
+    pub(super) is_rolling_out: bool,
+    /// Why its pods cannot be created.
+    pub(super) failure: Option<String>,
+}
+
+/// The scale subresource in a CustomResourceDefinition.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScalePaths {
+    spec_replicas_path: String,
+    label_selector_path: Option<String>,
+}
+
+impl Workload {
+    /// `None`, as for each kind, where it lacks the annotation or is being deleted.
+    #[must_use]
+    pub fn of_deployment(deployment: &Deployment) -> Option<Self> {
+        let spec = deployment.spec.as_ref()?;
+        let workload =
+            Self::new(Kind::of::<Deployment>(), &deployment.metadata, spec.replicas, Some(&spec.template))?;
+        let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let holding = |kind| conditions.clone().find(|it| it.type_ == kind && it.status == "True");
+        let progress = holding("Progressing").filter(|_| spec.paused != Some(true));
+        Some(Self {
+            is_rolling_out: progress.is_some_and(|it| it.reason.as_deref() != Some("NewReplicaSetAvailable")),
+            failure: holding(REPLICA_FAILURE).and_then(|it| it.message.clone()),
+            ..workload
+        })
+    }
+
+    /// Of a StatefulSet.
+    #[must_use]
+    pub fn of_stateful_set(set: &StatefulSet) -> Option<Self> {
+        let spec = set.spec.as_ref()?;
+        Self::new(Kind::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
+    }
+
+    /// Of a ReplicaSet that nobody manages: Deployments copy their annotations to theirs.
+    #[must_use]
+    pub fn of_replica_set(set: &ReplicaSet) -> Option<Self> {
+        let spec = set.spec.as_ref().filter(|_| object::controller_of(&set.metadata).is_none())?;
+        let workload =
+            Self::new(Kind::of::<ReplicaSet>(), &set.metadata, spec.replicas, spec.template.as_ref())?;
+        let mut conditions = set.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
+        Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
+    }
+
+    /// Of a ReplicationController.
+    #[must_use]
+    pub fn of_replication_controller(controller: &ReplicationController) -> Option<Self> {
+        let (kind, spec) = (Kind::of::<ReplicationController>(), controller.spec.as_ref()?);
+        let workload = Self::new(kind, &controller.metadata, spec.replicas, spec.template.as_ref())?;
+        let mut conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
+        Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
+    }
+
+    /// Of a custom resource with these `fields` beside its metadata. Its pods have the labels of
+    /// `spec.template.metadata` and those that its selector demands.
+    #[must_use]
+    pub fn of_custom(kind: &Kind, paths: &ScalePaths, meta: &ObjectMeta, fields: &Value) -> Option<Self> {
+        let mut workload = Self::new(kind.clone(), meta, None, None)?;
+        let at = |path: &str| fields.pointer(&path.replace('.', "/"));
+        let replicas = at(&paths.spec_replicas_path).and_then(Value::as_i64).unwrap_or(0);
+        workload.replicas = i32::try_from(replicas).ok()?;
+        let template = at(".spec.template.metadata.labels").and_then(Value::as_object).into_iter().flatten();
+        let template = template.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
+        let selector = paths.label_selector_path.as_deref().and_then(at).and_then(Value::as_str);
+        let demanded = selector.unwrap_or_default().split(',').filter_map(|term| term.split_once('='));
+        let demanded = demanded.filter(|(key, _)| !key.ends_with('!'));
+        let demanded = demanded.map(|(key, value)| (key.trim(), value.trim_start_matches('=').trim()));
+        workload.pod_labels =
+            template.chain(demanded).map(|(key, value)| (key.into(), value.into())).collect();
+        Some(workload)
+    }
+
+    fn new(
+        kind: Kind,
+        meta: &ObjectMeta,
+        replicas: Option<i32>,
+        template: Option<&PodTemplateSpec>,
+    ) -> Option<Self> {
+        let settings = Settings::of(meta).filter(|_| !object::is_deleting(meta))?;
+        Some(Self {
+            target: Target { kind, namespace: meta.namespace.clone(), name: object::name(meta).to_owned() },
+            uid: object::uid(meta).to_owned(),
+            pod_labels: template.and_then(|it| it.metadata.as_ref()?.labels.clone()).unwrap_or_default(),
+            replicas: replicas.unwrap_or(1),
+            resource_version: meta.resource_version.clone(),
+            settings,
+            is_rolling_out: false,
+            failure: None,
+        })
+    }
+
+    /// What events about it refer to.
+    pub(super) fn reference(&self) -> ObjectReference {
+        ObjectReference {
+            api_version: Some(self.target.kind.api_version()),
+            kind: Some(self.target.kind.kind.to_string()),
+            namespace: self.target.namespace.clone(),
+            name: Some(self.target.name.clone()),
+            uid: Some(self.uid.clone()),
+            ..ObjectReference::default()
+        }
+    }
+}
