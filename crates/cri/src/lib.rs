@@ -6,6 +6,7 @@
 //! - [`health::v1`] is what gRPC services say of themselves to probes.
 //! - [`kms::v2`] is how an API server asks a service that guards its keys.
 //! - [`connect`] and [`bind`] open the two ends; a [`Channel`] is a way to a runtime, also without a socket.
+//! - [`dial`] makes a byte stream of the node network's `Dial`.
 //! - [`Services`] are a runtime's, called alike whether it is in this process or behind a socket.
 //!
 //! This crate holds no state and takes no decision: what the messages mean belongs to
@@ -14,6 +15,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod channel;
+mod dial;
 mod services;
 mod socket;
 
@@ -46,6 +48,7 @@ pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
 pub const ENDS_SUFFICE: &str = "coracle-ends-suffice";
 
 pub use channel::Channel;
+pub use dial::dial;
 pub use services::{Images, Runtime, Services};
 pub use socket::{
     BindError, ConnectError, Incoming, MESSAGE_BYTES_MAX, bind, connect, connect_lazy, connect_over,
