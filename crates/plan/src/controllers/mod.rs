@@ -13,6 +13,7 @@ pub mod flowschema;
 pub mod garbagecollector;
 mod history;
 pub mod horizontalpodautoscaler;
+pub mod ingress;
 pub mod job;
 pub mod loadbalancer;
 pub mod localpath;

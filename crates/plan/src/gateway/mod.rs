@@ -1,6 +1,8 @@
 //! The HTTP front door: from Ingresses and the objects of the Gateway API to the table that each node's gateway
 //! routes by. Controllers make the objects' statuses with the same functions, so the two cannot disagree.
 
+pub mod copies;
+pub mod ingress;
 pub mod nodes;
 pub mod table;
 
@@ -10,3 +12,5 @@ pub const NAMESPACE: &str = "coracle-gateway";
 pub const CONTROLLER: &str = "coracle.dev/gateway";
 /// Name of the IngressClass and the GatewayClass that come with the gateway.
 pub const CLASS: &str = "coracle";
+/// The ports at which Ingresses are served: without TLS, and with it.
+pub const INGRESS_PORTS: [u16; 2] = [80, 443];

@@ -2,6 +2,7 @@
 //! in it is left to be validated or ordered. It names Services and certificates without holding endpoints or
 //! keys, so that it stays the same while pods come and go and certificates are renewed.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +66,12 @@ pub struct Reference {
     pub namespace: String,
     /// Its name.
     pub name: String,
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}/{}/{}", self.kind, self.namespace, self.name)
+    }
 }
 
 /// What holds a certificate.

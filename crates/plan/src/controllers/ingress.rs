@@ -1,0 +1,219 @@
+//! Ingresses: their status tells where gateways answer, and events tell what in them does not work. The IngressClass
+//! `coracle` comes with the first node that runs a gateway.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::{
+    HTTPIngressPath, Ingress, IngressClass, IngressClassSpec, IngressLoadBalancerIngress,
+    IngressLoadBalancerStatus, IngressPortStatus, IngressStatus,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::action::{Plan, Severity, Write};
+use crate::gateway::ingress::{self, IS_DEFAULT_CLASS};
+use crate::gateway::nodes::GatewayNode;
+use crate::gateway::{CLASS, CONTROLLER, INGRESS_PORTS};
+use crate::object;
+
+/// Nodes that a status names; a larger cluster has a load balancer or DNS before it that knows more.
+const ADDRESSES_MAX: usize = 16;
+/// `error` of a port that a node could not open.
+const PORT_UNAVAILABLE: &str = "gateway.coracle.dev/PortUnavailable";
+
+/// What the decision about one Ingress depends on.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    /// The Ingress.
+    pub ingress: Arc<Ingress>,
+    /// All classes.
+    pub classes: Vec<Arc<IngressClass>>,
+    /// The nodes that answer, by name.
+    pub nodes: Vec<GatewayNode>,
+    /// Those of its backends that exist.
+    pub services: Vec<Arc<Service>>,
+    /// Each of its Secrets that is of no use, and why.
+    pub unusable_secrets: Vec<(String, String)>,
+    /// The Ingresses that have one of its [`claims`].
+    pub rivals: Vec<Arc<Ingress>>,
+}
+
+/// The hosts and paths of an Ingress; of those that have the same, only one is asked.
+pub fn claims(ingress: &Ingress) -> Vec<String> {
+    let claim = |(host, path): (&str, &HTTPIngressPath)| {
+        format!("{host}{} ({})", path.path.as_deref().unwrap_or("/"), path.path_type)
+    };
+    ingress::paths(ingress).map(claim).collect()
+}
+
+/// Decides about one Ingress; see the module.
+#[must_use]
+pub fn plan(snapshot: &Snapshot) -> Plan {
+    let (ingress, mut plan) = (&*snapshot.ingress, Plan::default());
+    let ours = addresses(&snapshot.nodes);
+    let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    let shown = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+    let is_served = ingress::is_served(ingress, &snapshot.classes);
+    // The status of an Ingress that is another controller's is only cleared of what we wrote.
+    let is_stale = if is_served { shown != ours } else { !shown.is_empty() && shown == ours };
+    if is_stale {
+        let load_balancer = IngressLoadBalancerStatus { ingress: is_served.then_some(ours) };
+        let status = Some(IngressStatus { load_balancer: Some(load_balancer) });
+        plan.write(Write::update_status(&Ingress { status, ..ingress.clone() }));
+    }
+    let problems = if is_served { problems(snapshot) } else { missing_class(snapshot).into_iter().collect() };
+    for (reason, message) in problems {
+        plan.event(object::reference(ingress), Severity::Warning, reason, message);
+    }
+    plan
+}
+
+/// Makes the class where a gateway runs and no class of that name exists. It is the default unless another is.
+#[must_use]
+pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool) -> Plan {
+    let mut plan = Plan::default();
+    if has_gateway && !classes.iter().any(|class| object::name(&class.metadata) == CLASS) {
+        let is_default =
+            !classes.iter().any(|it| object::annotation(&it.metadata, IS_DEFAULT_CLASS) == Some("true"));
+        let annotations = Some([(IS_DEFAULT_CLASS.to_owned(), is_default.to_string())].into());
+        plan.write(Write::create(&IngressClass {
+            metadata: ObjectMeta { name: Some(CLASS.to_owned()), annotations, ..ObjectMeta::default() },
+            spec: Some(IngressClassSpec { controller: Some(CONTROLLER.to_owned()), parameters: None }),
+        }));
+    }
+    plan
+}
+
+/// The nodes that have opened the ports of Ingresses, or tried to. Each has the port for HTTP, then that for HTTPS.
+fn addresses(nodes: &[GatewayNode]) -> Vec<IngressLoadBalancerIngress> {
+    let address = |node: &GatewayNode| {
+        let port = |asked: u16| {
+            let open = *node.ports.0.get(&asked)?;
+            let error = open.is_none().then(|| PORT_UNAVAILABLE.to_owned());
+            Some(IngressPortStatus { port: open.unwrap_or(asked).into(), protocol: "TCP".to_owned(), error })
+        };
+        let ports = INGRESS_PORTS.into_iter().map(port).collect::<Option<_>>()?;
+        Some(IngressLoadBalancerIngress {
+            ip: Some(node.address.to_string()),
+            hostname: None,
+            ports: Some(ports),
+        })
+    };
+    nodes.iter().filter_map(address).take(ADDRESSES_MAX).collect()
+}
+
+fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
+    let ingress = &*snapshot.ingress;
+    let service =
+        |_: &str, name: &str| snapshot.services.iter().find(|it| object::name(&it.metadata) == name).cloned();
+    let translated = ingress::translate(ingress, &service).problems.into_iter();
+    let mut problems: Vec<_> = translated.map(|problem| (problem.reason, problem.message)).collect();
+    for (name, why) in &snapshot.unusable_secrets {
+        problems.push((
+            "CertificateNotUsable",
+            format!("Secret {name} {why}; clients get a self-signed certificate"),
+        ));
+    }
+    let mut own: BTreeSet<String> = claims(ingress).into_iter().collect();
+    for rival in &snapshot.rivals {
+        if ingress::seniority(rival) < ingress::seniority(ingress)
+            && ingress::is_served(rival, &snapshot.classes)
+        {
+            for claim in claims(rival).into_iter().filter(|claim| own.remove(claim)) {
+                let (namespace, name) = (rival.metadata.namespace.as_deref(), object::name(&rival.metadata));
+                let message = format!(
+                    "{claim} is served by the older Ingress {}/{name}",
+                    namespace.unwrap_or_default()
+                );
+                problems.push(("Conflict", message));
+            }
+        }
+    }
+    problems
+}
+
+/// Manifests written for another controller name a class that nobody has made here.
+fn missing_class(snapshot: &Snapshot) -> Option<(&'static str, String)> {
+    let name = ingress::class_name(&snapshot.ingress)?;
+    let exists = snapshot.classes.iter().any(|class| object::name(&class.metadata) == name);
+    let advice = format!("name {CLASS}, or make that class with spec.controller {CONTROLLER}");
+    (!exists && !snapshot.nodes.is_empty())
+        .then(|| ("ClassNotFound", format!("there is no IngressClass {name}: {advice}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::action::Action;
+    use crate::gateway::nodes::OpenPorts;
+
+    fn ingress(name: &str, class: &str) -> Ingress {
+        let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "web", "port": {"number": 80}}}});
+        let spec =
+            json!({"ingressClassName": class, "rules": [{"host": "a.test", "http": {"paths": [path]}}]});
+        serde_json::from_value(json!({"metadata": {"namespace": "n", "name": name}, "spec": spec})).unwrap()
+    }
+
+    fn made(plan: &Plan) -> Value {
+        match plan.writes().next() {
+            Some(Write::Create { object, .. } | Write::Update { object, .. }) => object.clone(),
+            _ => Value::Null,
+        }
+    }
+
+    fn snapshot(ingress: Ingress) -> Snapshot {
+        let node = |address: &str, ports| GatewayNode {
+            address: address.parse().unwrap(),
+            ports: OpenPorts::parse(ports),
+        };
+        Snapshot {
+            ingress: Arc::new(ingress),
+            classes: vec![Arc::new(serde_json::from_value(made(&plan_class(&[], true))).unwrap())],
+            nodes: vec![node("192.0.2.1", "80=8080,443="), node("192.0.2.2", "")],
+            ..Snapshot::default()
+        }
+    }
+
+    fn reasons(snapshot: &Snapshot) -> Vec<&'static str> {
+        let reason = |action| if let Action::Event { reason, .. } = action { Some(reason) } else { None };
+        plan(snapshot).actions.into_iter().filter_map(reason).collect()
+    }
+
+    #[test]
+    fn the_status_has_the_nodes_that_answer_until_the_class_changes() {
+        let written = made(&plan(&snapshot(ingress("a", CLASS))));
+        let ports = json!([{"port": 8080, "protocol": "TCP"}, {"port": 443, "protocol": "TCP", "error": PORT_UNAVAILABLE}]);
+        assert_eq!(
+            written["status"]["loadBalancer"]["ingress"],
+            json!([{"ip": "192.0.2.1", "ports": ports}])
+        );
+        let settled: Ingress = serde_json::from_value(written).unwrap();
+        assert_eq!(made(&plan(&snapshot(settled.clone()))), Value::Null);
+        let mut moved = Ingress { status: settled.status, ..ingress("a", "other") };
+        assert_eq!(made(&plan(&snapshot(moved.clone())))["status"], json!({"loadBalancer": {}}));
+        moved.status =
+            serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}})).unwrap();
+        assert_eq!(made(&plan(&snapshot(moved))), Value::Null, "another controller's");
+    }
+
+    #[test]
+    fn events_say_what_does_not_work() {
+        let rivals = ["a", "b"].map(|name| Arc::new(ingress(name, CLASS))).to_vec();
+        let unusable_secrets = vec![("tls".to_owned(), "does not exist".to_owned())];
+        let younger = Snapshot { rivals: rivals.clone(), unusable_secrets, ..snapshot(ingress("b", CLASS)) };
+        assert_eq!(reasons(&younger), ["BackendNotFound", "CertificateNotUsable", "Conflict"]);
+        assert_eq!(reasons(&Snapshot { rivals, ..snapshot(ingress("a", CLASS)) }), ["BackendNotFound"]);
+        assert_eq!(reasons(&snapshot(ingress("a", "nginx"))), ["ClassNotFound"]);
+    }
+
+    #[test]
+    fn the_class_comes_with_a_gateway_and_takes_nobodys_default() {
+        assert_eq!(made(&plan_class(&[], false)), Value::Null);
+        let other = json!({"metadata": {"name": "other", "annotations": {IS_DEFAULT_CLASS: "true"}}});
+        let beside = made(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true));
+        assert_eq!(beside["metadata"]["annotations"][IS_DEFAULT_CLASS], "false");
+    }
+}

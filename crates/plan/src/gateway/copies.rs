@@ -1,0 +1,167 @@
+//! Certificates for gateways. Nodes may not read users' Secrets, so a controller copies those that routes name, and
+//! only their certificates and keys, into one namespace that gateways may read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
+use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::NAMESPACE;
+use super::table::{Reference, ReferenceKind};
+use crate::action::{Kind, Patch, Plan, Target, Write, WrittenPart};
+use crate::object;
+
+/// Key of the certificate chain, PEM.
+pub const CERTIFICATE: &str = "tls.crt";
+/// Key of the private key, PEM.
+pub const PRIVATE_KEY: &str = "tls.key";
+/// Key of authorities' certificates, PEM.
+pub const AUTHORITIES: &str = "ca.crt";
+/// On a copy: its original, as `Secret/namespace/name`.
+const ORIGINAL: &str = "gateway.coracle.dev/original";
+/// On the namespace: gateways have been given the right to read there.
+const IS_READABLE: &str = "gateway.coracle.dev/readable";
+/// Who gateways are.
+const READER: &str = "system:kube-proxy";
+
+/// The keys of a Secret or ConfigMap that are copied.
+pub type Material = BTreeMap<String, ByteString>;
+
+/// What the decision about one copy depends on.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    /// The original.
+    pub reference: Reference,
+    /// Whether a route names it.
+    pub is_wanted: bool,
+    /// What it has; `None` where it does not exist.
+    pub material: Option<Material>,
+    /// The copy.
+    pub copy: Option<Arc<Secret>>,
+    /// [`NAMESPACE`].
+    pub namespace: Option<Arc<Namespace>>,
+}
+
+/// Makes, renews or removes one copy. The namespace comes with the first that is wanted.
+pub fn plan(snapshot: &Snapshot) -> Plan {
+    let mut plan = Plan::default();
+    if snapshot.is_wanted {
+        prepare_namespace(snapshot.namespace.as_deref(), &mut plan);
+    }
+    match (snapshot.material.as_ref().filter(|_| snapshot.is_wanted), snapshot.copy.as_deref()) {
+        (Some(material), None) => plan.write(Write::create(&copy(&snapshot.reference, material))),
+        (Some(material), Some(copy)) if of_secret(copy) != *material => {
+            plan.write(Write::update(&Secret { data: Some(material.clone()), ..copy.clone() }));
+        }
+        (None, Some(copy)) => plan.write(Write::delete(copy)),
+        _ => {}
+    }
+    plan
+}
+
+/// Adds the writes that make [`NAMESPACE`] and let gateways read its Secrets, unless that is done.
+pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
+    if namespace.is_some_and(|it| object::annotation(&it.metadata, IS_READABLE).is_some()) {
+        return;
+    }
+    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]});
+    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": NAMESPACE});
+    let subject = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": READER});
+    plan.write(apply::<Namespace>(None, json!({})));
+    plan.write(apply::<Role>(Some(NAMESPACE), json!({"rules": [rule]})));
+    plan.write(apply::<RoleBinding>(Some(NAMESPACE), json!({"roleRef": role, "subjects": [subject]})));
+    plan.write(apply::<Namespace>(None, json!({"metadata": {"annotations": {IS_READABLE: "true"}}})));
+}
+
+/// The name of a copy in [`NAMESPACE`]: a digest, since the original's may be as long as a name can be.
+pub fn name(reference: &Reference) -> String {
+    format!("{}-{}", reference.namespace, hex::encode(&Sha256::digest(reference.to_string())[..16]))
+}
+
+/// What a Secret of [`NAMESPACE`] is a copy of, if it is one.
+pub fn original(copy: &Secret) -> Option<Reference> {
+    let mut parts = object::annotation(&copy.metadata, ORIGINAL)?.splitn(3, '/');
+    let kind = if parts.next()? == "ConfigMap" { ReferenceKind::ConfigMap } else { ReferenceKind::Secret };
+    Some(Reference { kind, namespace: parts.next()?.to_owned(), name: parts.next()?.to_owned() })
+}
+
+/// What is copied of a Secret.
+pub fn of_secret(secret: &Secret) -> Material {
+    let entries = secret.data.iter().flatten();
+    let copied = entries.filter(|(key, _)| [CERTIFICATE, PRIVATE_KEY, AUTHORITIES].contains(&key.as_str()));
+    copied.map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+/// What is copied of a ConfigMap.
+pub fn of_config_map(map: &ConfigMap) -> Material {
+    let text = map.data.as_ref().and_then(|data| data.get(AUTHORITIES));
+    text.map(|text| (AUTHORITIES.to_owned(), ByteString(text.clone().into_bytes()))).into_iter().collect()
+}
+
+fn copy(reference: &Reference, material: &Material) -> Secret {
+    let metadata = ObjectMeta {
+        name: Some(name(reference)),
+        namespace: Some(NAMESPACE.to_owned()),
+        annotations: Some([(ORIGINAL.to_owned(), reference.to_string())].into()),
+        ..ObjectMeta::default()
+    };
+    Secret { metadata, data: Some(material.clone()), ..Secret::default() }
+}
+
+/// States an object that is named as the namespace is.
+fn apply<K: k8s_openapi::Resource>(namespace: Option<&str>, mut object: Value) -> Write {
+    object["apiVersion"] = K::API_VERSION.into();
+    object["kind"] = K::KIND.into();
+    object["metadata"]["name"] = NAMESPACE.into();
+    let target =
+        Target { kind: Kind::of::<K>(), namespace: namespace.map(str::to_owned), name: NAMESPACE.to_owned() };
+    Write::Patch { target, part: WrittenPart::Main, patch: Patch::Apply { manager: NAMESPACE, object } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn material(certificate: &str) -> Material {
+        [(CERTIFICATE.to_owned(), ByteString(certificate.into()))].into()
+    }
+
+    #[test]
+    fn a_copy_follows_its_original_while_it_is_wanted() {
+        let reference =
+            Reference { kind: ReferenceKind::Secret, namespace: "shop".into(), name: "tls".into() };
+        let made = Arc::new(copy(&reference, &material("a")));
+        assert_eq!(original(&made).as_ref(), Some(&reference));
+        let readable = json!({"metadata": {"annotations": {IS_READABLE: "true"}}});
+        let namespace: Option<Arc<Namespace>> = Some(Arc::new(serde_json::from_value(readable).unwrap()));
+        for (is_wanted, original, has_copy, verbs) in [
+            (true, Some("a"), false, &["create"][..]),
+            (true, Some("a"), true, &[]),
+            (true, Some("b"), true, &["update"]),
+            (true, None, true, &["delete"]),
+            (false, Some("a"), true, &["delete"]),
+            (false, Some("a"), false, &[]),
+        ] {
+            let snapshot = Snapshot {
+                reference: reference.clone(),
+                is_wanted,
+                material: original.map(material),
+                copy: has_copy.then(|| Arc::clone(&made)),
+                namespace: namespace.clone(),
+            };
+            assert_eq!(plan(&snapshot).writes().map(Write::verb).collect::<Vec<_>>(), verbs, "{snapshot:?}");
+        }
+    }
+
+    #[test]
+    fn other_keys_of_a_secret_stay_where_they_are() {
+        let mut data = material("a");
+        data.insert("password".to_owned(), ByteString(b"p".to_vec()));
+        assert_eq!(of_secret(&Secret { data: Some(data), ..Secret::default() }), material("a"));
+    }
+}

@@ -1,0 +1,266 @@
+//! The annotations of ingress-nginx that most manifests bring, with the meanings and defaults of its documentation.
+//! Others are reported. An Ingress that asks for access control which is not there serves nothing, since serving it
+//! would publish what its author meant to protect.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::Problem;
+use crate::gateway::table::{CookieAffinity, Cors, Filter, HeaderChanges, PathChange, Timeouts};
+
+const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// The annotations that keep clients out.
+const ACCESS_CONTROL: [&str; 6] = [
+    "auth-url",
+    "auth-type",
+    "auth-tls-secret",
+    "whitelist-source-range",
+    "allowlist-source-range",
+    "denylist-source-range",
+];
+/// Paths that are expressions match from the start, in any case.
+pub(super) const REGEX_START: &str = "(?i)^";
+/// Bytes of a compiled expression: each node keeps it, and its size bounds the time of a match.
+const REGEX_BYTES_MAX: usize = 256 << 10;
+const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
+const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+const CORS_MAX_AGE_S: u32 = 1_728_000;
+
+/// What the annotations of an Ingress say.
+#[derive(Debug, Default)]
+pub(super) struct Annotations {
+    pub(super) uses_regex: bool,
+    pub(super) app_root: Option<String>,
+    pub(super) redirects_www: bool,
+    pub(super) timeouts: Timeouts,
+    pub(super) body_bytes_max: Option<u64>,
+    pub(super) backend_is_http2: bool,
+    pub(super) backend_has_tls: bool,
+    pub(super) needs_access_control: bool,
+    /// `ssl-redirect`: for the hosts of `spec.tls`.
+    prefers_tls: bool,
+    /// `force-ssl-redirect`: for all hosts.
+    requires_tls: bool,
+    /// Those that all rules have.
+    filters: Vec<Filter>,
+    rewrite_target: Option<String>,
+    upstream_host: Option<String>,
+    /// Its attributes lack the path.
+    cookie: Option<CookieAffinity>,
+    cookie_path: Option<String>,
+}
+
+impl Annotations {
+    pub(super) fn read(meta: &ObjectMeta) -> (Self, Vec<Problem>) {
+        let all = meta.annotations.iter().flatten();
+        let unread = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim()))).collect();
+        let mut reader = Reader { unread, problems: Vec::new() };
+        let annotations = if reader.unread.is_empty() { Self::default() } else { reader.annotations() };
+        (annotations, reader.finish())
+    }
+
+    /// The filters of a rule for a host that is among those of `spec.tls`, or is not.
+    pub(super) fn filters(&self, has_tls: bool) -> Vec<Filter> {
+        let redirect = (self.requires_tls || (self.prefers_tls && has_tls)).then_some(Filter::RequireTls);
+        redirect.into_iter().chain(self.filters.iter().cloned()).collect()
+    }
+
+    pub(super) fn rewrite(&self) -> Option<Filter> {
+        let (host, path) =
+            (self.upstream_host.clone(), self.rewrite_target.clone().map(PathChange::Template));
+        (host.is_some() || path.is_some()).then_some(Filter::Rewrite { host, path })
+    }
+
+    /// The cookie of a rule for `path`.
+    pub(super) fn affinity(&self, path: &str) -> Option<CookieAffinity> {
+        let CookieAffinity { name, attributes } = self.cookie.clone()?;
+        let path = self.cookie_path.clone().or_else(|| attribute(path)).unwrap_or_else(|| "/".to_owned());
+        Some(CookieAffinity { name, attributes: format!("; Path={path}{attributes}") })
+    }
+}
+
+/// The expression that a path stands for, or why it is none.
+pub(super) fn path_regex(path: &str) -> Result<String, String> {
+    let regex = format!("{REGEX_START}(?:{path})");
+    match regex::RegexBuilder::new(&regex).size_limit(REGEX_BYTES_MAX).build() {
+        Ok(_) => Ok(regex),
+        // The lines before show the place.
+        Err(error) => Err(error.to_string().lines().last().unwrap_or_default().to_owned()),
+    }
+}
+
+/// Takes annotations one by one, so that those left over are the ones without effect.
+struct Reader<'a> {
+    unread: BTreeMap<&'a str, &'a str>,
+    problems: Vec<Problem>,
+}
+
+impl Reader<'_> {
+    fn annotations(&mut self) -> Annotations {
+        let rewrite_target = self.take("rewrite-target", "a path", path);
+        let protocol = self.take("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", backend_protocol);
+        let (backend_is_http2, backend_has_tls) = protocol.unwrap_or_default();
+        let cookie = self.cookie();
+        Annotations {
+            uses_regex: self.flag("use-regex").unwrap_or(false) || rewrite_target.is_some(),
+            app_root: self.take("app-root", "a path", path),
+            redirects_www: self.flag("from-to-www-redirect").unwrap_or(false),
+            timeouts: self.timeouts(),
+            body_bytes_max: self
+                .take("proxy-body-size", "a size such as 8m", size)
+                .filter(|bytes| *bytes > 0),
+            backend_is_http2,
+            backend_has_tls,
+            needs_access_control: ACCESS_CONTROL.iter().any(|name| self.unread.contains_key(name)),
+            prefers_tls: self.flag("ssl-redirect").unwrap_or(false),
+            requires_tls: self.flag("force-ssl-redirect").unwrap_or(false),
+            filters: [self.redirect(), self.cors(), self.forwarded_prefix()].into_iter().flatten().collect(),
+            rewrite_target,
+            upstream_host: self.take("upstream-vhost", "a host name", host),
+            cookie_path: cookie.as_ref().and_then(|_| self.take("session-cookie-path", "a path", attribute)),
+            cookie,
+        }
+    }
+
+    fn redirect(&mut self) -> Option<Filter> {
+        [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, default)| {
+            let url = self.take(name, "a URL", word)?;
+            let code = |text: &str| text.parse().ok().filter(|code| (300..=308).contains(code));
+            let status =
+                self.take(&format!("{name}-code"), "a status from 300 to 308", code).unwrap_or(default);
+            Some(Filter::RedirectTo { url, status })
+        })
+    }
+
+    fn cors(&mut self) -> Option<Filter> {
+        self.flag("enable-cors").filter(|enabled| *enabled)?;
+        let mut words = |name, default| self.take(name, "a list with commas", list).or_else(|| list(default));
+        let mut cors = Cors {
+            origins: words("cors-allow-origin", "*")?,
+            methods: words("cors-allow-methods", CORS_METHODS)?,
+            headers: words("cors-allow-headers", CORS_HEADERS)?,
+            exposed_headers: words("cors-expose-headers", "")?,
+            allows_credentials: self.flag("cors-allow-credentials").unwrap_or(true),
+            max_age_s: self
+                .take("cors-max-age", "seconds", |text| text.parse().ok())
+                .unwrap_or(CORS_MAX_AGE_S),
+        };
+        // ingress-nginx answers `*`, with which browsers send no credentials whatever else is said. With credentials
+        // the gateway would name the origin instead, and so let every site act as the user.
+        cors.allows_credentials &= !cors.origins.iter().any(|origin| origin == "*");
+        Some(Filter::Cors(cors))
+    }
+
+    fn forwarded_prefix(&mut self) -> Option<Filter> {
+        let set = vec![("x-forwarded-prefix".to_owned(), self.take("x-forwarded-prefix", "a path", path)?)];
+        Some(Filter::RequestHeaders(HeaderChanges { set, ..HeaderChanges::default() }))
+    }
+
+    fn timeouts(&mut self) -> Timeouts {
+        let mut time = |name| self.take(name, "seconds", seconds);
+        let idle = time("proxy-read-timeout").max(time("proxy-send-timeout"));
+        Timeouts { connect: time("proxy-connect-timeout"), idle, ..Timeouts::default() }
+    }
+
+    fn cookie(&mut self) -> Option<CookieAffinity> {
+        self.take("affinity", "cookie", |text| (text == "cookie").then_some(()))?;
+        // Sessions are never moved while their endpoint is there, which both modes allow.
+        self.take("affinity-mode", "balanced or persistent", |it| {
+            matches!(it, "balanced" | "persistent").then_some(())
+        });
+        let name =
+            self.take("session-cookie-name", "a name", |text| attribute(text).filter(|it| !it.contains('=')));
+        let mut attributes = String::new();
+        let mut time = |name| self.take(name, "seconds", seconds);
+        if let Some(age) = time("session-cookie-max-age").or(time("session-cookie-expires")) {
+            attributes += &format!("; Max-Age={}", age.as_secs());
+        }
+        for (name, key) in [("session-cookie-domain", "Domain"), ("session-cookie-samesite", "SameSite")] {
+            if let Some(value) = self.take(name, "one word", attribute) {
+                attributes += &format!("; {key}={value}");
+            }
+        }
+        if self.flag("session-cookie-secure").unwrap_or(false) {
+            attributes += "; Secure";
+        }
+        let name = name.unwrap_or_else(|| "INGRESSCOOKIE".to_owned());
+        Some(CookieAffinity { name, attributes: attributes + "; HttpOnly" })
+    }
+
+    fn flag(&mut self, name: &str) -> Option<bool> {
+        self.take(name, "true or false", |text| text.to_ascii_lowercase().parse().ok())
+    }
+
+    fn take<T>(&mut self, name: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+        let text = self.unread.remove(name)?;
+        let value = parse(text);
+        if value.is_none() {
+            let message = format!("{PREFIX}{name} is ignored: expected {expected}, found {text:?}");
+            self.problems.push(Problem { reason: "InvalidAnnotation", message });
+        }
+        value
+    }
+
+    fn finish(mut self) -> Vec<Problem> {
+        let (guards, others): (Vec<&str>, Vec<&str>) =
+            self.unread.keys().partition(|name| ACCESS_CONTROL.contains(name));
+        let mut report = |names: Vec<&str>, reason, consequence| {
+            if !names.is_empty() {
+                let message = format!("annotations of {PREFIX} {consequence}: {}", names.join(", "));
+                self.problems.push(Problem { reason, message });
+            }
+        };
+        report(guards, "UnsupportedAccessControl", "that are not enforced, so that every request gets 503");
+        report(others, "UnsupportedAnnotation", "that have no effect");
+        self.problems
+    }
+}
+
+/// Text that can stand in a header or a request line: it has no space and no control character.
+fn word(text: &str) -> Option<String> {
+    (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| text.to_owned())
+}
+
+/// One that begins with `$` gets its slash from what is captured.
+fn path(text: &str) -> Option<String> {
+    word(text).filter(|path| path.starts_with(['/', '$']))
+}
+
+fn host(text: &str) -> Option<String> {
+    word(text).filter(|host| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte)))
+}
+
+/// Part of a cookie.
+fn attribute(text: &str) -> Option<String> {
+    word(text).filter(|value| !value.contains(';'))
+}
+
+fn list(text: &str) -> Option<Vec<String>> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(word).collect()
+}
+
+fn seconds(text: &str) -> Option<Duration> {
+    let seconds: u32 = text.strip_suffix('s').unwrap_or(text).parse().ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds.into()))
+}
+
+/// Bytes, as nginx writes them: `512`, `8k`, `8m`, `1g`.
+fn size(text: &str) -> Option<u64> {
+    let text = text.to_ascii_lowercase();
+    let unit = [('k', 10), ('m', 20), ('g', 30)].into_iter().find(|(letter, _)| text.ends_with(*letter));
+    let digits = unit.map_or(&text[..], |_| &text[..text.len() - 1]);
+    digits.parse::<u64>().ok()?.checked_mul(1 << unit.map_or(0, |(_, bits)| bits))
+}
+
+/// Whether it is HTTP/2, and whether it has TLS.
+fn backend_protocol(text: &str) -> Option<(bool, bool)> {
+    match text.to_ascii_uppercase().as_str() {
+        "HTTP" => Some((false, false)),
+        "HTTPS" => Some((false, true)),
+        "GRPC" => Some((true, false)),
+        "GRPCS" => Some((true, true)),
+        _ => None,
+    }
+}

@@ -1,0 +1,308 @@
+//! Ingresses as routes (`networking.k8s.io/v1`): classes, hosts, path types and their precedence, default backends
+//! and TLS. What is wrong with one costs it that part, never the routes of another, and is reported as a [`Problem`].
+
+mod annotations;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass};
+
+use self::annotations::Annotations;
+use super::CONTROLLER;
+use super::table::{
+    Backend, BackendTls, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference, ReferenceKind,
+    Route, Rule, ServicePort, Source, Table, Trust,
+};
+use crate::object;
+
+/// On an IngressClass: it is that of Ingresses which name none.
+pub const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+/// How an Ingress named its class before Kubernetes 1.18.
+const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
+/// What requests get whose backend does not exist, as from ingress-nginx.
+const NO_BACKEND: u16 = 503;
+
+/// Finds a Service by namespace and name.
+pub type Services<'a> = &'a dyn Fn(&str, &str) -> Option<Arc<Service>>;
+
+/// What one Ingress means.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// In the order of the object.
+    pub routes: Vec<Route>,
+    /// Those to the default backend, which follow the routes of all Ingresses.
+    pub default_routes: Vec<Route>,
+    /// Which Secret has the certificate for which host.
+    pub certificates: Vec<(Host, Reference)>,
+    /// What its author should hear of.
+    pub problems: Vec<Problem>,
+}
+
+/// Something in an Ingress that does not work as written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// Reason of the event.
+    pub reason: &'static str,
+    /// Its message.
+    pub message: String,
+}
+
+/// The class that an Ingress names, by its field or by the older annotation.
+pub fn class_name(ingress: &Ingress) -> Option<&str> {
+    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    field.or_else(|| object::annotation(&ingress.metadata, LEGACY_CLASS))
+}
+
+/// Whether gateways serve an Ingress: its class is one of ours, or it names none and one of ours is the default.
+pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
+    let is_ours = |class: &&Arc<IngressClass>| {
+        class.spec.as_ref().and_then(|it| it.controller.as_deref()) == Some(CONTROLLER)
+    };
+    let named = class_name(ingress);
+    classes.iter().filter(is_ours).any(|class| match named {
+        Some(name) => object::name(&class.metadata) == name,
+        None => object::annotation(&class.metadata, IS_DEFAULT_CLASS) == Some("true"),
+    })
+}
+
+/// Of two Ingresses that claim the same, the lesser one has it: the older, then the first by name.
+pub fn seniority(ingress: &Ingress) -> impl Ord {
+    let meta = &ingress.metadata;
+    (meta.creation_timestamp.as_ref().map(|time| time.0), &meta.namespace, &meta.name)
+}
+
+/// The table of the served Ingresses among these; it has no listeners.
+pub fn table(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], services: Services<'_>) -> Table {
+    let mut served: Vec<&Ingress> =
+        ingresses.iter().map(|it| &**it).filter(|it| is_served(it, classes)).collect();
+    served.sort_by_key(|ingress| seniority(ingress));
+    let (mut table, mut default_routes) = (Table::default(), Vec::new());
+    for ingress in served {
+        let translation = translate(ingress, services);
+        table.ingress_routes.extend(translation.routes);
+        table.ingress_certificates.extend(translation.certificates);
+        default_routes.extend(translation.default_routes);
+    }
+    table.ingress_routes.sort_by_key(|route| precedence(&route.matcher.path));
+    table.ingress_routes.extend(default_routes);
+    table
+}
+
+/// Exact paths first, then the longest. Expressions count by the length of their text, as in ingress-nginx.
+fn precedence(path: &PathMatch) -> (bool, Reverse<usize>) {
+    match path {
+        PathMatch::Exact(_) => (false, Reverse(0)),
+        // With the slash that it stands for.
+        PathMatch::Prefix(prefix) => (true, Reverse(prefix.len() + 1)),
+        PathMatch::StartsWith(text) => (true, Reverse(text.len())),
+        PathMatch::Regex(regex) => {
+            (true, Reverse(regex.len().saturating_sub(annotations::REGEX_START.len())))
+        }
+    }
+}
+
+/// The Secrets that an Ingress names for TLS.
+pub fn secrets(ingress: &Ingress) -> impl Iterator<Item = Reference> {
+    let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+    entries.filter_map(|tls| secret(ingress, tls.secret_name.as_deref()))
+}
+
+/// The names of the Services that an Ingress leads to.
+pub fn service_names(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend);
+    let backends = paths(ingress).map(|(_, path)| &path.backend).chain(default);
+    backends.filter_map(|backend| Some(backend.service.as_ref()?.name.as_str()))
+}
+
+/// Each path of an Ingress with its host, which is empty for all hosts.
+pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)> {
+    ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()).flat_map(|rule| {
+        let paths = rule.http.iter().flat_map(|http| &http.paths);
+        paths.map(|path| (rule.host.as_deref().unwrap_or_default(), path))
+    })
+}
+
+/// What one Ingress means, whatever its class.
+pub fn translate(ingress: &Ingress, services: Services<'_>) -> Translation {
+    let (annotations, problems) = Annotations::read(&ingress.metadata);
+    let certificates = certificates(ingress);
+    let translation = Translation { certificates, problems, ..Translation::default() };
+    let mut translator = Translator { ingress, services, annotations, translation };
+    for (host, path) in paths(ingress) {
+        translator.add_path(host_pattern(host), path);
+    }
+    translator.add_hosts();
+    translator.translation
+}
+
+struct Translator<'a> {
+    ingress: &'a Ingress,
+    services: Services<'a>,
+    annotations: Annotations,
+    translation: Translation,
+}
+
+impl Translator<'_> {
+    fn add_path(&mut self, host: Host, path: &HTTPIngressPath) {
+        let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
+        let matched = match path.path_type.as_str() {
+            "Exact" => PathMatch::Exact(text.to_owned()),
+            _ if self.annotations.uses_regex => match annotations::path_regex(text) {
+                Ok(regex) => PathMatch::Regex(regex),
+                Err(why) => return self.report("InvalidPath", format!("path {text} is left out: {why}")),
+            },
+            "Prefix" => PathMatch::Prefix(text.trim_end_matches('/').to_owned()),
+            _ => PathMatch::StartsWith(text.to_owned()),
+        };
+        let mut rule = self.rule(&host, &path.backend);
+        rule.filters.extend(self.annotations.rewrite());
+        rule.affinity = self.annotations.affinity(if self.annotations.uses_regex { "/" } else { text });
+        self.translation.routes.push(route(host, matched, rule));
+    }
+
+    /// Adds what is there once for each host: redirects of the root and of the other name, and the default backend.
+    fn add_hosts(&mut self) {
+        let Some(spec) = &self.ingress.spec else { return };
+        let rules = spec.rules.iter().flatten();
+        let mut hosts: Vec<Host> =
+            rules.map(|rule| host_pattern(rule.host.as_deref().unwrap_or_default())).collect();
+        hosts.sort();
+        hosts.dedup();
+        for host in &hosts {
+            if let Some(root) = self.annotations.app_root.clone() {
+                let redirect =
+                    Redirect { path: Some(PathChange::Full(root)), status: 302, ..Redirect::default() };
+                let exact = PathMatch::Exact("/".to_owned());
+                self.translation.routes.insert(0, route(host.clone(), exact, self.redirect(redirect)));
+            }
+            if let (Host::Exact(name), true) = (host, self.annotations.redirects_www) {
+                let other = name.strip_prefix("www.").map_or_else(|| format!("www.{name}"), str::to_owned);
+                let redirect = Redirect { host: Some(name.clone()), status: 308, ..Redirect::default() };
+                let route = route(Host::Exact(other), PathMatch::default(), self.redirect(redirect));
+                self.translation.default_routes.push(route);
+            }
+        }
+        let Some(backend) = &spec.default_backend else { return };
+        hosts.retain(|host| *host != Host::Any);
+        for host in hosts.into_iter().chain([Host::Any]) {
+            let rule = Rule { affinity: self.annotations.affinity("/"), ..self.rule(&host, backend) };
+            self.translation.default_routes.push(route(host, PathMatch::default(), rule));
+        }
+    }
+
+    fn rule(&mut self, host: &Host, backend: &IngressBackend) -> Rule {
+        let target = self.service_port(backend).map_err(|message| {
+            self.report("BackendNotFound", message);
+            NO_BACKEND
+        });
+        let target = if self.annotations.needs_access_control { Err(NO_BACKEND) } else { target };
+        Rule {
+            source: self.source(),
+            filters: self.annotations.filters(self.has_tls(host)),
+            backends: vec![Backend { weight: 1, target, filters: Vec::new() }],
+            timeouts: self.annotations.timeouts,
+            body_bytes_max: self.annotations.body_bytes_max,
+            affinity: None,
+        }
+    }
+
+    fn redirect(&self, redirect: Redirect) -> Rule {
+        Rule { source: self.source(), filters: vec![Filter::Redirect(redirect)], ..Rule::default() }
+    }
+
+    fn service_port(&self, backend: &IngressBackend) -> Result<ServicePort, String> {
+        let backend = backend.service.as_ref().ok_or("only Services can be backends, not other resources")?;
+        let (namespace, name) = (self.namespace(), &backend.name);
+        let service =
+            (self.services)(namespace, name).ok_or_else(|| format!("Service {name} does not exist"))?;
+        let spec = service.spec.clone().unwrap_or_default();
+        let asked = backend.port.clone().unwrap_or_default();
+        let mut ports =
+            spec.ports.iter().flatten().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+        let found = ports.find(|port| {
+            Some(port.port) == asked.number || (asked.name.is_some() && port.name == asked.name)
+        });
+        // An ExternalName need not list its ports.
+        let number = found.map(|port| port.port).or(asked.number.filter(|_| spec.external_name.is_some()));
+        let port = number.and_then(|number| u16::try_from(number).ok()).ok_or_else(|| {
+            let asked = asked.name.clone().unwrap_or_else(|| asked.number.unwrap_or_default().to_string());
+            format!("Service {name} has no TCP port {asked}")
+        })?;
+        let is_h2c = found.is_some_and(|port| port.app_protocol.as_deref() == Some("kubernetes.io/h2c"));
+        let tls = self.annotations.backend_has_tls.then(|| BackendTls {
+            server_name: spec.external_name.clone().unwrap_or_else(|| format!("{name}.{namespace}.svc")),
+            trust: Trust::Unverified,
+            subject_alt_names: Vec::new(),
+            client_certificate: None,
+        });
+        let is_http2 = is_h2c || self.annotations.backend_is_http2;
+        Ok(ServicePort { namespace: namespace.to_owned(), name: name.clone(), port, is_http2, tls })
+    }
+
+    fn has_tls(&self, host: &Host) -> bool {
+        let covers = |pattern: Host| match (&pattern, host) {
+            (Host::OneLabel(domain), Host::Exact(name)) => {
+                name.split_once('.').is_some_and(|it| it.1 == domain)
+            }
+            _ => pattern == *host,
+        };
+        let mut entries = self.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        entries
+            .any(|tls| tls.hosts.as_ref().is_none_or(|all| all.iter().map(|it| host_pattern(it)).any(covers)))
+    }
+
+    fn namespace(&self) -> &str {
+        self.ingress.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    fn source(&self) -> Source {
+        let name = object::name(&self.ingress.metadata).to_owned();
+        Source { kind: "Ingress", namespace: self.namespace().to_owned(), name }
+    }
+
+    fn report(&mut self, reason: &'static str, message: String) {
+        let problem = Problem { reason, message };
+        if !self.translation.problems.contains(&problem) {
+            self.translation.problems.push(problem);
+        }
+    }
+}
+
+/// An entry of `tls` without hosts is for those of the rules.
+fn certificates(ingress: &Ingress) -> Vec<(Host, Reference)> {
+    let Some(spec) = &ingress.spec else { return Vec::new() };
+    let mut certificates = Vec::new();
+    for tls in spec.tls.iter().flatten() {
+        let Some(secret) = secret(ingress, tls.secret_name.as_deref()) else { continue };
+        let mut hosts: Vec<&str> = tls.hosts.iter().flatten().map(String::as_str).collect();
+        if hosts.is_empty() {
+            hosts.extend(spec.rules.iter().flatten().map(|rule| rule.host.as_deref().unwrap_or_default()));
+        }
+        if hosts.is_empty() {
+            hosts.push("");
+        }
+        certificates.extend(hosts.into_iter().map(|host| (host_pattern(host), secret.clone())));
+    }
+    certificates
+}
+
+fn secret(ingress: &Ingress, name: Option<&str>) -> Option<Reference> {
+    let name = name.filter(|name| !name.is_empty())?.to_owned();
+    Some(Reference { kind: ReferenceKind::Secret, namespace: ingress.metadata.namespace.clone()?, name })
+}
+
+fn host_pattern(host: &str) -> Host {
+    match host.strip_prefix("*.") {
+        Some(domain) => Host::OneLabel(domain.to_ascii_lowercase()),
+        None if host.is_empty() => Host::Any,
+        None => Host::Exact(host.to_ascii_lowercase()),
+    }
+}
+
+fn route(host: Host, path: PathMatch, rule: Rule) -> Route {
+    Route { host, matcher: Matcher { path, ..Matcher::default() }, rule: Arc::new(rule) }
+}

@@ -1,0 +1,149 @@
+//! What Ingresses mean, as tables. Requests are matched against such tables in the gateway's own tests.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn services(_: &str, name: &str) -> Option<Arc<Service>> {
+    let ports = json!([{"name": "http", "port": 80}, {"name": "rpc", "port": 90, "appProtocol": "kubernetes.io/h2c"}]);
+    (name != "gone").then(|| Arc::new(serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap()))
+}
+
+fn backend(service: &str, port: Value) -> Value {
+    json!({"service": {"name": service, "port": if port.is_string() { json!({"name": port}) } else { json!({"number": port}) }}})
+}
+
+/// One for `a.test`, with paths as type and text, and annotations of ingress-nginx.
+fn ingress(name: &str, paths: &[(&str, &str)], annotations: &[(&str, &str)]) -> Ingress {
+    let path = |(type_, path): &(&str, &str)| json!({"pathType": type_, "path": path, "backend": backend(name, 80.into())});
+    let annotation =
+        |(key, value): &(&str, &str)| (format!("nginx.ingress.kubernetes.io/{key}"), json!(value));
+    let annotations: serde_json::Map<_, _> = annotations.iter().map(annotation).collect();
+    let rules = json!([{"host": "a.test", "http": {"paths": paths.iter().map(path).collect::<Vec<_>>()}}]);
+    let metadata = json!({"namespace": "n", "name": name, "annotations": annotations});
+    serde_json::from_value(json!({"metadata": metadata, "spec": {"rules": rules}})).unwrap()
+}
+
+fn class(name: &str, controller: &str, is_default: bool) -> Arc<IngressClass> {
+    let metadata = json!({"name": name, "annotations": {IS_DEFAULT_CLASS: is_default.to_string()}});
+    Arc::new(
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"controller": controller}})).unwrap(),
+    )
+}
+
+fn annotated(annotations: &[(&str, &str)]) -> (Rule, Vec<&'static str>) {
+    let translation = translate(&ingress("a", &[("Prefix", "/app")], annotations), &services);
+    let rule = translation.routes.last().unwrap().rule.as_ref().clone();
+    (rule, translation.problems.iter().map(|problem| problem.reason).collect())
+}
+
+#[test]
+fn the_class_decides_who_serves() {
+    let named = |class: Option<&str>| {
+        let mut ingress = ingress("a", &[], &[]);
+        ingress.spec.as_mut().unwrap().ingress_class_name = class.map(str::to_owned);
+        ingress
+    };
+    let classes = [class("ours", CONTROLLER, false), class("theirs", "example.com/other", true)];
+    assert!(is_served(&named(Some("ours")), &classes));
+    assert!(!is_served(&named(Some("theirs")), &classes));
+    assert!(!is_served(&named(None), &classes));
+    assert!(is_served(&named(None), &[class("ours", CONTROLLER, true)]));
+    let mut legacy = named(None);
+    legacy.metadata.annotations = Some([(LEGACY_CLASS.to_owned(), "ours".to_owned())].into());
+    assert!(is_served(&legacy, &classes));
+}
+
+#[test]
+fn exact_paths_go_first_then_long_ones_then_default_backends() {
+    let mut first =
+        ingress("a", &[("Prefix", "/"), ("Prefix", "/api/"), ("ImplementationSpecific", "/ap")], &[]);
+    first.spec.as_mut().unwrap().default_backend = serde_json::from_value(backend("a", 80.into())).unwrap();
+    let second = ingress("b", &[("Prefix", "/api"), ("Exact", "/api"), ("Prefix", "/api/v1")], &[]);
+    let table = table(&[second.into(), first.into()], &[class("ours", CONTROLLER, true)], &services);
+    let line =
+        |route: &Route| format!("{} {:?} {:?}", route.rule.source.name, route.host, route.matcher.path);
+    let lines: Vec<String> = table.ingress_routes.iter().map(line).map(|it| it.replace('"', "")).collect();
+    assert_eq!(
+        lines,
+        [
+            "b Exact(a.test) Exact(/api)",
+            "b Exact(a.test) Prefix(/api/v1)",
+            "a Exact(a.test) Prefix(/api)",
+            "b Exact(a.test) Prefix(/api)",
+            "a Exact(a.test) StartsWith(/ap)",
+            "a Exact(a.test) Prefix()",
+            "a Exact(a.test) Prefix()",
+            "a Any Prefix()",
+        ]
+    );
+}
+
+#[test]
+fn backends_are_found_by_number_or_name() {
+    for (service, port, expected) in [
+        ("a", json!(80), Ok((80, false))),
+        ("a", json!("rpc"), Ok((90, true))),
+        ("a", json!(81), Err("Service a has no TCP port 81")),
+        ("gone", json!(80), Err("Service gone does not exist")),
+    ] {
+        let object =
+            json!({"metadata": {"namespace": "n"}, "spec": {"defaultBackend": backend(service, port)}});
+        let translation = translate(&serde_json::from_value(object).unwrap(), &services);
+        let target = translation.default_routes[0].rule.backends[0].target.as_ref();
+        let found =
+            target.map(|it| (it.port, it.is_http2)).map_err(|_| translation.problems[0].message.as_str());
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn annotations_become_limits_and_filters() {
+    let (rule, problems) = annotated(&[
+        ("proxy-body-size", "8M"),
+        ("proxy-read-timeout", "120"),
+        ("proxy-send-timeout", "30"),
+        ("force-ssl-redirect", "true"),
+        ("affinity", "cookie"),
+        ("session-cookie-max-age", "60"),
+    ]);
+    assert_eq!(problems, [""; 0]);
+    assert_eq!((rule.body_bytes_max, rule.timeouts.idle), (Some(8 << 20), Some(Duration::from_secs(120))));
+    assert_eq!(rule.filters, [Filter::RequireTls]);
+    assert_eq!(rule.affinity.unwrap().attributes, "; Path=/app; Max-Age=60; HttpOnly");
+    assert_eq!(annotated(&[("ssl-redirect", "true")]).0.filters, [], "the host has no TLS");
+}
+
+#[test]
+fn every_origin_never_gets_credentials() {
+    let allows = |annotations| matches!(&annotated(annotations).0.filters[..], [Filter::Cors(it)] if it.allows_credentials);
+    assert!(!allows(&[("enable-cors", "true")]));
+    assert!(allows(&[("enable-cors", "true"), ("cors-allow-origin", "https://a.test")]));
+}
+
+#[test]
+fn what_has_no_effect_is_reported() {
+    for (annotation, reason) in [
+        (("rewrite-target", "/a\r\nX-Admin: 1"), "InvalidAnnotation"),
+        (("permanent-redirect", "https://b.test/\nSet-Cookie: a"), "InvalidAnnotation"),
+        (("proxy-body-size", "much"), "InvalidAnnotation"),
+        (("configuration-snippet", "return 200;"), "UnsupportedAnnotation"),
+        (("cors-allow-origin", "*"), "UnsupportedAnnotation"),
+    ] {
+        let (rule, problems) = annotated(&[annotation]);
+        assert_eq!((rule, problems), (annotated(&[]).0, vec![reason]), "{annotation:?}");
+    }
+    let broken = translate(
+        &ingress("a", &[("ImplementationSpecific", "/(?!x)")], &[("use-regex", "true")]),
+        &services,
+    );
+    assert_eq!((broken.routes.len(), broken.problems[0].reason), (0, "InvalidPath"));
+}
+
+#[test]
+fn access_control_that_is_not_enforced_closes_the_route() {
+    let (rule, problems) = annotated(&[("auth-url", "https://login.test/")]);
+    assert_eq!((&rule.backends[0].target, &problems[..]), (&Err(503), &["UnsupportedAccessControl"][..]));
+}
