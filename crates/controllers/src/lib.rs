@@ -5,6 +5,7 @@
 //! Architecture invariant: no decision is made here, and nothing here knows the API server's code.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod certificatecopies;
 mod certificates;
 mod clusterroleaggregation;
 mod cronjob;
@@ -18,6 +19,7 @@ mod ephemeralvolume;
 mod flowschema;
 mod garbagecollector;
 mod horizontalpodautoscaler;
+mod ingress;
 mod job;
 mod loadbalancer;
 mod localpath;
@@ -49,6 +51,8 @@ use coracle_plan::controllers::nodeipam::Range;
 use coracle_plan::controllers::nodelifecycle::Zones;
 use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::Ingress;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -194,6 +198,8 @@ impl Service {
         group.start(loadbalancer::driver(client, informers, load_balancer_range));
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
+        group.start(ingress::class_driver(client, informers));
+        group.start_with_first_route(client.clone(), informers.clone());
         group.tasks.spawn(garbagecollector::run(self.client.clone(), informers.get(), group.stop.clone()));
         group.join().await
     }
@@ -209,6 +215,30 @@ impl Group {
     fn start<C: Controller>(&mut self, driver: Driver<C>) {
         self.handle.metrics.lock().push((driver.name(), driver.metrics()));
         self.tasks.spawn(driver.run(self.stop.clone()));
+    }
+
+    /// Starts the controllers of routes when there is one, or when copies of certificates may be left of one.
+    fn start_with_first_route(&mut self, client: kube::Client, informers: Informers) {
+        let mut group = Group { tasks: JoinSet::new(), stop: self.stop.clone(), handle: self.handle.clone() };
+        self.tasks.spawn(async move {
+            let mut ingresses = informers.get::<Ingress>().subscribe();
+            let is_gateways =
+                |it: &Namespace| it.metadata.name.as_deref() == Some(coracle_plan::gateway::NAMESPACE);
+            let mut namespaces = informers.get::<Namespace>().only(is_gateways).subscribe();
+            tokio::select! {
+                Some(_) = ingresses.next() => {}
+                Some(_) = namespaces.next() => {}
+                () = group.stop.cancelled() => return,
+            }
+            drop((ingresses, namespaces));
+            group.start(ingress::driver(&client, &informers));
+            group.start(certificatecopies::driver(&client, &informers));
+            if let Err(Error::Died(error)) = group.join().await
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+        });
     }
 
     async fn join(mut self) -> Result<(), Error> {

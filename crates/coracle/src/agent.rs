@@ -1,4 +1,4 @@
-//! A worker: network fabric, runtime, kubelet and proxy of one node, in this process.
+//! A worker: network fabric, runtime, kubelet, proxy and gateway of one node, in this process.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Informers};
+use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::{Egress, Fabric, NodePortStates, TunnelConfig};
@@ -43,6 +44,8 @@ pub struct AgentConfig {
     pub image_pulls: ImagePulls,
     /// What pods may do here.
     pub settings: Settings,
+    /// How its gateway serves.
+    pub gateway: coracle_gateway::Settings,
 }
 
 /// What a worker acts through, and what it follows.
@@ -101,8 +104,13 @@ impl Agent {
         };
         let (fabric, runtime) = own.unzip();
         let tunnel_address = fabric.as_ref().and_then(Fabric::tunnel_address).map(|a| a.to_string());
+        let network = fabric.clone().map_or_else(|| Network::behind(&socket), Network::in_process);
+        let gateway = gateway(&config, &clients, network)?;
+        let metrics = gateway.handle();
+        tasks.spawn("gateway", gateway.run(stop.clone()));
         let kubelet = coracle_kubelet::Config {
             runtime,
+            other_metrics: Some(Arc::new(move |into| metrics.render_metrics(into))),
             informers: clients.kubelet_informers,
             ..kubelet_config(&config, &socket, tunnel_address)?
         };
@@ -146,7 +154,7 @@ impl Agent {
         error.context(format!("node {}", self.node_name))
     }
 
-    /// Stops kubelet and proxy, then the guests; what still runs at `deadline` is dropped.
+    /// Stops kubelet, proxy and gateway, then the guests; what still runs at `deadline` is dropped.
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
         self.tasks.finish(deadline).await;
@@ -239,6 +247,23 @@ impl RuntimeConfig<'_> {
         tasks.spawn("runtime", runtime.run(stop.clone()));
         Ok((fabric, services))
     }
+}
+
+fn gateway(
+    config: &AgentConfig,
+    clients: &AgentClients,
+    network: Network,
+) -> Result<coracle_gateway::Service> {
+    let (node_name, node_ip, settings) = (config.node_name.clone(), config.node_ip, config.gateway.clone());
+    let clients = coracle_gateway::Clients {
+        client: clients.proxy.clone(),
+        informers: clients.proxy_informers.clone(),
+        node: clients.node.clone(),
+    };
+    Ok(coracle_gateway::Service::new(
+        coracle_gateway::Config { node_name, node_ip, network, settings },
+        clients,
+    )?)
 }
 
 fn kubelet_config(

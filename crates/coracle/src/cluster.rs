@@ -59,6 +59,8 @@ pub struct ClusterConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// What pods may do on its nodes.
     pub node: Settings,
+    /// How their gateways serve.
+    pub gateway: coracle_gateway::Settings,
 }
 
 impl Default for ClusterConfig {
@@ -76,6 +78,7 @@ impl Default for ClusterConfig {
             registry: RegistryArgs::default(),
             load_balancer_range: None,
             node: Settings::default(),
+            gateway: coracle_gateway::Settings::default(),
         }
     }
 }
@@ -91,6 +94,7 @@ pub struct Cluster {
     image_pulls: ImagePulls,
     node_ip: Ipv4Addr,
     settings: Settings,
+    gateway: coracle_gateway::Settings,
     // Last, so that the directory is unlocked (and a temporary one removed) after all else.
     dir: DataDir,
 }
@@ -119,6 +123,7 @@ impl Cluster {
             image_pulls: pulls(dir.path()),
             node_ip: config.node_ip,
             settings: config.node.clone(),
+            gateway: config.gateway.clone(),
             dir,
         };
         match cluster.bring_up(config.agents, progress).await {
@@ -250,6 +255,7 @@ impl Cluster {
             servers: ApiServers::new(&self.servers.iter().map(Server::url).collect::<Vec<_>>())?,
             image_pulls: self.image_pulls.clone(),
             settings: self.settings.clone(),
+            gateway: self.gateway.clone(),
             node_name,
         };
         let informers = self.server().informers();

@@ -58,7 +58,12 @@ pub struct Config {
     pub settings: Settings,
     /// More labels for the Node.
     pub labels: BTreeMap<String, String>,
+    /// Appends to `/metrics` what the node's other components count.
+    pub other_metrics: Option<OtherMetrics>,
 }
+
+/// Appends metrics in the text format of Prometheus.
+pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
 /// What the administrator of a machine decides about its node.
 #[derive(Debug, Clone, Default)]
@@ -155,6 +160,7 @@ impl Default for Config {
             image_pulls: ImagePulls::default(),
             settings: Settings::default(),
             labels: BTreeMap::new(),
+            other_metrics: None,
         }
     }
 }

@@ -273,6 +273,19 @@ impl Fabric {
         Ok(Stream::new(io, from, to, None).with_load(load))
     }
 
+    /// Connects to an address or an absolute name for a client outside of the cluster, as a gateway does. The source is
+    /// the node, and NetworkPolicies judge by the client, as at a node port. A socket of the host belongs to the
+    /// caller's runtime afterwards.
+    ///
+    /// # Errors
+    /// As [`PodNet::connect`](crate::PodNet::connect), and [`Error::NameNotFound`].
+    pub async fn dial_for(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
+        let (from, to) =
+            (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
+        let stream = Stream::new(self.open(Speaker::Elsewhere(client), from, to).await?, from, to, None);
+        stream.adopted().map_err(|error| Error::Unreachable { to, why: error.to_string() })
+    }
+
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.
     ///
     /// # Errors

@@ -120,7 +120,13 @@ impl NodeNetworkService {
             .ok()
             .filter(|port| *port != 0)
             .ok_or_else(|| Status::invalid_argument(format!("port {}", open.port)))?;
-        let dialled = if open.pod_sandbox_id.is_empty() {
+        let dialled = if !open.client.is_empty() {
+            let client = open
+                .client
+                .parse()
+                .map_err(|_| Status::invalid_argument(format!("client {:?}", open.client)))?;
+            self.fabric.dial_for(client, &open.address, port).await
+        } else if open.pod_sandbox_id.is_empty() {
             let address: IpAddr = open
                 .address
                 .parse()

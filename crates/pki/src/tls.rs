@@ -62,7 +62,11 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
+/// A certificate with its key, as TLS takes them.
+///
+/// # Errors
+/// When the PEM texts hold no certificate or key, or the two do not belong together.
+pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
     let chain = CertificateDer::pem_slice_iter(credential.cert_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| Error::Pem { what: "certificate" })?;
@@ -222,14 +226,21 @@ pub fn public_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, E
 /// # Errors
 /// When there are none at all.
 pub fn public_client_and(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut roots = system_roots();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok));
     if roots.is_empty() {
         return Err(Error::Pem { what: "authority of this machine" });
     }
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(proven_by(builder.with_root_certificates(roots), identity))
+}
+
+/// The authorities that this machine believes, read from its files at each call.
+#[must_use]
+pub fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
 }
 
 /// Settings of a client that believes everybody, for servers of which an administrator has said

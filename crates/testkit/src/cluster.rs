@@ -64,6 +64,13 @@ impl Builder {
         self
     }
 
+    /// Configures the nodes' gateways.
+    #[must_use]
+    pub fn gateway(mut self, change: impl FnOnce(&mut coracle_gateway::Settings)) -> Self {
+        change(&mut self.config.gateway);
+        self
+    }
+
     /// Decides who is let in, and what is written down, as the flags of `coracle up` do.
     #[must_use]
     pub fn security(mut self, change: impl FnOnce(&mut SecurityArgs)) -> Self {

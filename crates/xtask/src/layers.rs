@@ -37,10 +37,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-cri",
         ],
     ),
-    ("coracle-controllers", &["coracle-api", "coracle-plan", "coracle-client"]),
+    ("coracle-controllers", &["coracle-api", "coracle-plan", "coracle-client", "coracle-pki"]),
     ("coracle-scheduler", &["coracle-api", "coracle-plan", "coracle-client"]),
     ("coracle-kubelet", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri", "coracle-pki"]),
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
+    ("coracle-gateway", &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"]),
     ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki"]),
     // Edges.
     ("coracle-corpus", &[]),

@@ -82,13 +82,18 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// Which objects of a kind an informer holds: its type and its selectors.
-type Selection = (TypeId, Option<String>, Option<String>);
+/// Which objects of a kind an informer holds: its namespace and its selectors.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Selection {
+    namespace: Option<String>,
+    labels: Option<String>,
+    fields: Option<String>,
+}
 
 struct Shared {
     client: kube::Client,
     shutdown: CancellationToken,
-    started: Mutex<HashMap<Selection, Box<dyn Any + Send + Sync>>>,
+    started: Mutex<HashMap<(TypeId, Selection), Box<dyn Any + Send + Sync>>>,
 }
 
 /// All informers of a process (or of one identity in it). Cheap to clone.
@@ -122,15 +127,35 @@ impl Informers {
     where
         K::DynamicType: Default,
     {
-        let selection = (TypeId::of::<K>(), labels.map(str::to_owned), fields.map(str::to_owned));
+        self.select(Selection {
+            namespace: None,
+            labels: labels.map(str::to_owned),
+            fields: fields.map(str::to_owned),
+        })
+    }
+
+    /// The informer of every `K` in one namespace, for who may read no others.
+    #[must_use]
+    pub fn get_in<K: Object>(&self, namespace: &str) -> Informer<K>
+    where
+        K::DynamicType: Default,
+    {
+        self.select(Selection { namespace: Some(namespace.to_owned()), ..Selection::default() })
+    }
+
+    fn select<K: Object>(&self, selection: Selection) -> Informer<K>
+    where
+        K::DynamicType: Default,
+    {
+        let key = (TypeId::of::<K>(), selection);
         let mut started = self.shared.started.lock();
-        if let Some(found) = started.get(&selection).and_then(|any| any.downcast_ref()) {
+        if let Some(found) = started.get(&key).and_then(|any| any.downcast_ref()) {
             return Informer::clone(found);
         }
         let resource = ApiResource::erase::<K>(&K::DynamicType::default());
         let informer =
-            Informer::<K>::start(&self.shared.client, resource, labels, fields, self.shared.shutdown.clone());
-        started.insert(selection, Box::new(informer.clone()));
+            Informer::<K>::start(&self.shared.client, resource, key.1.clone(), self.shared.shutdown.clone());
+        started.insert(key, Box::new(informer.clone()));
         informer
     }
 }
@@ -157,22 +182,24 @@ impl<K: Object> Informer<K> {
     /// inside a tokio runtime.
     #[must_use]
     pub fn of_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
-        Self::start(client, resource, None, None, shutdown)
+        Self::start(client, resource, Selection::default(), shutdown)
     }
 
     fn start(
         client: &kube::Client,
         resource: ApiResource,
-        labels: Option<&str>,
-        fields: Option<&str>,
+        selection: Selection,
         shutdown: CancellationToken,
     ) -> Self {
         let resource = Arc::new(resource);
         let store = Arc::new(Store::new(decode::<K>));
         let mut config = watcher::Config::default().streaming_lists();
-        config.label_selector = labels.map(str::to_owned);
-        config.field_selector = fields.map(str::to_owned);
-        let api = Api::all_with(client.clone(), &*resource);
+        config.label_selector = selection.labels;
+        config.field_selector = selection.fields;
+        let api = match &selection.namespace {
+            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &*resource),
+            None => Api::all_with(client.clone(), &*resource),
+        };
         tokio::spawn(follow(api, config, Arc::clone(&store), Arc::clone(&resource), shutdown));
         Informer { store, resource, shown: Arc::new(|_: &K| true) }
     }

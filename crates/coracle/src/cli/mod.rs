@@ -2,6 +2,7 @@
 //! kind; what it does is in [`crate::commands`].
 
 mod certs;
+mod gateway;
 mod image;
 mod nodes;
 mod parts;
@@ -19,6 +20,7 @@ use clap_complete::Shell;
 
 use crate::logs::Format;
 pub use certs::{CertsArgs, CertsCommand};
+pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
 pub use parts::{ControllerManagerAlone, ProxyAlone, Remote, RuntimeAlone};
@@ -46,12 +48,13 @@ pub struct Cli {
 
 /// Everything that `coracle` can do.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub enum Command {
     /// Bring up a whole cluster in this process and stay in the foreground.
     Up(Up),
     /// Run a master: store, API server, controllers and scheduler.
     Server(Server),
-    /// Run a worker: kubelet, runtime and proxy.
+    /// Run a worker: kubelet, runtime, proxy and gateway.
     Agent(Agent),
     /// Run the store alone, with etcd's API; or its snapshots and members.
     Store(StoreArgs),
@@ -65,6 +68,8 @@ pub enum Command {
     Kubelet(KubeletAlone),
     /// Run the proxy alone; it programs the network of a running runtime.
     Proxy(ProxyAlone),
+    /// Run the gateway alone; it reaches endpoints through the network of a running runtime.
+    Gateway(GatewayAlone),
     /// Run the CRI runtime alone.
     Runtime(RuntimeAlone),
     /// Print the administrator's kubeconfig, or make a node's.

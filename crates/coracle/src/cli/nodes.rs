@@ -11,7 +11,7 @@ use coracle_kubelet::{Reserved, Settings};
 use coracle_plan::kubelet::eviction::{self, Threshold, Thresholds};
 use coracle_plan::kubelet::{image_gc, log_rotation};
 
-use super::DataDirArg;
+use super::{DataDirArg, GatewayArgs};
 
 /// `coracle agent`.
 #[derive(Debug, Args)]
@@ -129,6 +129,9 @@ pub struct NodeArgs {
     /// Images that nobody uses.
     #[command(flatten)]
     pub image_gc: ImageGcArgs,
+    /// The node's gateway.
+    #[command(flatten)]
+    pub gateway: GatewayArgs,
 }
 
 impl NodeArgs {

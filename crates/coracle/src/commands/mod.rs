@@ -15,6 +15,7 @@ use std::future::Future;
 
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{Cli, Command};
@@ -37,6 +38,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::ControllerManager(arguments) => block_on(parts::controller_manager(arguments)),
         Command::Scheduler(arguments) => block_on(parts::scheduler(arguments)),
         Command::Proxy(arguments) => block_on(parts::proxy(arguments)),
+        Command::Gateway(arguments) => block_on(parts::gateway(arguments)),
         Command::Runtime(arguments) => block_on(runtime::run(arguments)),
         Command::Kubeconfig(arguments) => nodes::kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),
@@ -57,6 +59,7 @@ pub fn run(command: Command) -> Result<()> {
 
 /// Runs `work` on the control plane's threads; guests have threads of their own.
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
+    raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
         .thread_stack_size(STACK_BYTES)
@@ -68,6 +71,13 @@ fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
     // A blocking call that is stuck must not keep a stopped cluster alive.
     runtime.shutdown_background();
     outcome
+}
+
+/// Most systems start a program with 1,024 files and let it ask for more. Each connection is one.
+fn raise_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // Where that is refused, fewer clients are served at once.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 /// Waits for SIGINT or SIGTERM.

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use coracle_client::Informers;
-use coracle_kubelet::Settings;
 use coracle_pki::{Credential, Pki, tls};
 use kube::config::Kubeconfig;
 use serde_json::Value;
@@ -39,7 +38,7 @@ pub(super) async fn agent(arguments: cli::Agent) -> Result<()> {
             ),
         },
     };
-    run(dir, node_name, arguments.node_ip, endpoint, &membership, arguments.node.settings()).await
+    run(dir, node_name, arguments.node_ip, endpoint, &membership, &arguments.node).await
 }
 
 pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
@@ -48,7 +47,7 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
     let membership = given(&arguments.kubeconfig, &keys, &node_name, &[])?;
-    run(dir, node_name, arguments.node_ip, Some(endpoint), &membership, arguments.node.settings()).await
+    run(dir, node_name, arguments.node_ip, Some(endpoint), &membership, &arguments.node).await
 }
 
 async fn run(
@@ -57,8 +56,9 @@ async fn run(
     node_ip: IpAddr,
     runtime_endpoint: Option<PathBuf>,
     membership: &Membership,
-    settings: Settings,
+    arguments: &cli::NodeArgs,
 ) -> Result<()> {
+    let settings = arguments.settings();
     let grace = settings.shutdown_grace;
     let mut renewals = Renewals::default();
     let identity = membership.identity(&mut renewals)?;
@@ -85,6 +85,7 @@ async fn run(
         servers: membership.servers.clone(),
         image_pulls: pulls(dir.path()),
         settings,
+        gateway: arguments.gateway.settings(),
     };
     let mut agent = Agent::start(config, clients, images).await?;
     tokio::spawn(renewals.run(stop.clone()));

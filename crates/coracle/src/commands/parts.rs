@@ -1,4 +1,4 @@
-//! Single components in the foreground: controllers, scheduler, proxy.
+//! Single components in the foreground: controllers, scheduler, proxy, gateway.
 
 use anyhow::{Context as _, Result};
 use coracle_client::Informers;
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::nodes::unix_path;
 use super::told_to_stop;
 use crate::agent::CLUSTER_DOMAIN;
-use crate::cli::{ControllerManagerAlone, ProxyAlone, Remote};
+use crate::cli::{ControllerManagerAlone, GatewayAlone, ProxyAlone, Remote};
 use crate::server::{agent, controllers_config, secret_tokens};
 use crate::tasks::{Tasks, stop_deadline};
 
@@ -49,6 +49,37 @@ pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
     let informers = Informers::new(client.clone(), stop.clone());
     let mut tasks = Tasks::default();
     tasks.spawn("proxy", coracle_proxy::Service::new(config, client, informers).run(stop.clone()));
+    until_stopped(tasks, stop).await
+}
+
+pub(super) async fn gateway(arguments: GatewayAlone) -> Result<()> {
+    let client = coracle_client::remote(&arguments.kubeconfig, &agent("gateway")).await?;
+    let config = coracle_gateway::Config {
+        node_name: arguments.node_name.unwrap_or_else(crate::host_name),
+        node_ip: arguments.node_ip,
+        network: coracle_gateway::Network::behind(&unix_path(&arguments.network_endpoint)?),
+        settings: arguments.gateway.settings(),
+    };
+    let stop = CancellationToken::new();
+    let informers = Informers::new(client.clone(), stop.clone());
+    let gateway = coracle_gateway::Service::new(
+        config,
+        coracle_gateway::Clients { node: client.clone(), client, informers },
+    )?;
+    let mut tasks = Tasks::default();
+    if let Some(address) = arguments.metrics_bind_address {
+        let listener =
+            tokio::net::TcpListener::bind(address).await.with_context(|| format!("metrics at {address}"))?;
+        let handle = gateway.handle();
+        let metrics = axum::routing::get(async move || {
+            let mut text = String::new();
+            handle.render_metrics(&mut text);
+            text
+        });
+        let serving = axum::serve(listener, axum::Router::new().route("/metrics", metrics));
+        tasks.spawn("metrics", serving.with_graceful_shutdown(stop.clone().cancelled_owned()).into_future());
+    }
+    tasks.spawn("gateway", gateway.run(stop.clone()));
     until_stopped(tasks, stop).await
 }
 

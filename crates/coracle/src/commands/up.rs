@@ -44,6 +44,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         registry: arguments.registry,
         load_balancer_range: arguments.controllers.load_balancer_range,
         node: arguments.node.settings(),
+        gateway: arguments.node.gateway.settings(),
     };
     let mut stop = std::pin::pin!(told_to_stop());
     let mut cluster = tokio::select! {

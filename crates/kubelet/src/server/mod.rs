@@ -194,7 +194,7 @@ async fn metrics(State(host): State<Arc<Host>>) -> Response {
             observed.containers.iter().filter(|c| c.state == ContainerPhase::Running).count()
         })
         .sum::<usize>();
-    let text = format!(
+    let mut text = format!(
         "# HELP kubelet_active_pods Pods bound to this node.\n\
          # TYPE kubelet_active_pods gauge\n\
          kubelet_active_pods {}\n\
@@ -203,6 +203,9 @@ async fn metrics(State(host): State<Arc<Host>>) -> Response {
          kubelet_running_containers{{container_state=\"running\"}} {running}\n",
         entries.len()
     );
+    if let Some(render) = &host.config.other_metrics {
+        render(&mut text);
+    }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
 }
 

@@ -51,15 +51,27 @@ impl Fabric {
             None => Resolver::of_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
         };
         for candidate in candidates {
-            if let Some(addresses) = self.resolve(pod, &routes, candidate).await {
+            if let Some(addresses) = self.resolve(Some(pod), &routes, candidate).await {
                 return Ok(addresses);
             }
         }
         Err(unknown())
     }
 
+    /// One address of an absolute name, by chance; IPv4 where it has both.
+    pub(super) async fn lookup_for_node(&self, name: &str) -> Result<IpAddr, Error> {
+        if let Ok(address) = name.parse() {
+            return Ok(address);
+        }
+        let (routes, bare) = (self.routes(), name.trim_end_matches('.').to_ascii_lowercase());
+        let full = if bare.ends_with(".svc") { format!("{bare}.{}", routes.names.domain()) } else { bare };
+        let found = self.resolve(None, &routes, full).await.unwrap_or_default();
+        let chosen = found.into_iter().min_by_key(|address| (address.is_ipv6(), rand::random::<u32>()));
+        chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
+    }
+
     /// What an absolute name leads to, over aliases and out of the cluster.
-    async fn resolve(&self, pod: &Pod, routes: &Routes, name: String) -> Option<Vec<IpAddr>> {
+    async fn resolve(&self, pod: Option<&Pod>, routes: &Routes, name: String) -> Option<Vec<IpAddr>> {
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
         match answer {
             Answer::Hosts(hosts) => {
@@ -72,8 +84,13 @@ impl Fabric {
         }
     }
 
-    async fn lookup_outside(&self, pod: &Pod, name: String) -> Option<Vec<IpAddr>> {
-        if !self.inner.config.egress.resolves_names() || !self.lets_names_out(pod).await {
+    async fn lookup_outside(&self, pod: Option<&Pod>, name: String) -> Option<Vec<IpAddr>> {
+        if !self.inner.config.egress.resolves_names() {
+            return None;
+        }
+        if let Some(pod) = pod
+            && !self.lets_names_out(pod).await
+        {
             return None;
         }
         let lookup = async move {

@@ -89,6 +89,7 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
             "system:coracle:network-policies",
             vec![user("system:kube-proxy")],
         ),
+        ("system:coracle:gateway", "system:coracle:gateway", vec![user("system:kube-proxy")]),
         ("system:kube-dns", "system:kube-dns", vec![account("kube-dns")]),
         // A worker of its own has one credential, its node's, for kubelet and proxy.
         ("system:coracle:node-proxy", "system:coracle:node-proxy", vec![group("system:nodes")]),

@@ -86,6 +86,8 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
         None,
         "list watch | core | namespaces pods\nlist watch | networking.k8s.io | networkpolicies",
     ),
+    // What a gateway routes by. Of Secrets it reads only the copies in its own namespace.
+    ("system:coracle:gateway", None, "list watch | networking.k8s.io | ingressclasses ingresses"),
     // The proxy of a worker acts as itself, not as the node, which may not read of others.
     ("system:coracle:node-proxy", None, "impersonate | core | users | system:kube-proxy"),
     (
@@ -250,6 +252,9 @@ const CONTROLLER_MANAGER: &str = "\
 const CORACLE_CONTROLLERS: &str = "\
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
+    create | core | namespaces secrets
+    create | networking.k8s.io | ingressclasses
+    create | rbac.authorization.k8s.io | rolebindings roles
     create | apps | controllerrevisions replicasets
     create | batch | jobs
     create | discovery.k8s.io | endpointslices

@@ -1,0 +1,173 @@
+//! Ingresses: watches them, their classes, Services and Secrets, and the nodes that run a gateway. Its controllers
+//! start with the first Ingress, since they keep all Secrets in memory; only the one that makes the class always runs.
+
+use std::sync::Arc;
+
+use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
+use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_pki::Credential;
+use coracle_plan::action::Plan;
+use coracle_plan::controllers::ingress::{self, Snapshot};
+use coracle_plan::gateway::CLASS;
+use coracle_plan::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
+use coracle_plan::gateway::ingress::{secrets, service_names};
+use coracle_plan::gateway::nodes::{GatewayNode, PORTS};
+use coracle_plan::gateway::table::Reference;
+use coracle_plan::object;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Secret, Service};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+
+/// Indexes of Ingresses: by `namespace/name` of their Services and Secrets, and by their hosts and paths.
+const BY_SERVICE: &str = "ingress-service";
+pub(crate) const BY_SECRET: &str = "ingress-secret";
+const BY_CLAIM: &str = "ingress-claim";
+
+pub(crate) struct Ingresses {
+    ingresses: Informer<Ingress>,
+    classes: Informer<IngressClass>,
+    nodes: Informer<Node>,
+    services: Informer<Service>,
+    secrets: Informer<Secret>,
+}
+
+/// Makes the IngressClass.
+pub(crate) struct DefaultClass {
+    classes: Informer<IngressClass>,
+    nodes: Informer<Node>,
+}
+
+/// The informer of Ingresses, with the indexes above.
+pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
+    let ingresses = informers.get::<Ingress>();
+    ingresses.add_index(BY_SERVICE, |ingress| {
+        let namespace = ObjectKey::of(ingress).namespace;
+        service_names(ingress).map(|name| format!("{namespace}/{name}")).collect()
+    });
+    ingresses.add_index(BY_SECRET, |ingress| {
+        secrets(ingress).map(|it| format!("{}/{}", it.namespace, it.name)).collect()
+    });
+    ingresses.add_index(BY_CLAIM, ingress::claims);
+    ingresses
+}
+
+pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ingresses> {
+    let ingresses = informer(informers);
+    let (classes, nodes) = (informers.get::<IngressClass>(), informers.get::<Node>());
+    let (services, secrets) = (informers.get::<Service>(), informers.get::<Secret>());
+    let queue_those = |index: &'static str| {
+        let ingresses = ingresses.clone();
+        move |key: ObjectKey, queue: &Queue<ObjectKey>| {
+            queue_all(ingresses.by_index(index, &key.to_string()), queue)
+        }
+    };
+    let (of_service, of_secret) = (queue_those(BY_SERVICE), queue_those(BY_SECRET));
+    let (for_classes, for_nodes) = (ingresses.clone(), ingresses.clone());
+    let controller = Ingresses {
+        ingresses: ingresses.clone(),
+        classes: classes.clone(),
+        nodes: nodes.clone(),
+        services: services.clone(),
+        secrets: secrets.clone(),
+    };
+    Driver::new(client.clone(), controller)
+        .watch(&ingresses, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+        .watch(&classes, move |_, queue| queue_all(for_classes.list(), queue))
+        .watch(&nodes, move |change, queue| {
+            if changes_gateways(change) {
+                queue_all(for_nodes.list(), queue);
+            }
+        })
+        .watch(&services, move |change, queue| of_service(ObjectKey::of(&**change.object()), queue))
+        .watch(&secrets, move |change, queue| of_secret(ObjectKey::of(&**change.object()), queue))
+}
+
+pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driver<DefaultClass> {
+    let (classes, nodes) = (informers.get::<IngressClass>(), informers.get::<Node>());
+    Driver::new(client.clone(), DefaultClass { classes: classes.clone(), nodes: nodes.clone() })
+        .workers(1)
+        .watch(&classes, |_, queue| queue.add(CLASS))
+        .watch(&nodes, |change, queue| {
+            if has_gateway(change.object()) && !change.old().is_some_and(|old| has_gateway(old)) {
+                queue.add(CLASS);
+            }
+        })
+}
+
+/// Whether a change of a Node changes where gateways answer. Most do not: every heartbeat changes its status.
+pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
+    match change {
+        Change::Updated { old, new } => GatewayNode::of(old) != GatewayNode::of(new),
+        Change::Added(node) | Change::Deleted(node) => has_gateway(node),
+    }
+}
+
+/// Why a Secret gives no certificate, if it gives none.
+pub(crate) fn why_unusable(secret: Option<&Secret>) -> Option<String> {
+    let Some(secret) = secret else { return Some("does not exist".to_owned()) };
+    let text = |key| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();
+    let (Some(cert_pem), Some(key_pem)) = (text(CERTIFICATE), text(PRIVATE_KEY)) else {
+        return Some(format!("lacks {CERTIFICATE} or {PRIVATE_KEY}"));
+    };
+    let error = coracle_pki::tls::certified(&Credential { cert_pem, key_pem }).err()?;
+    Some(format!("cannot be used: {}", coracle_client::chain(&error)))
+}
+
+fn has_gateway(node: &Node) -> bool {
+    object::annotation(&node.metadata, PORTS).is_some()
+}
+
+fn queue_all(ingresses: Vec<Arc<Ingress>>, queue: &Queue<ObjectKey>) {
+    ingresses.iter().for_each(|ingress| queue.add(ObjectKey::of(&**ingress)));
+}
+
+impl Controller for Ingresses {
+    type Key = ObjectKey;
+    type Snapshot = Snapshot;
+
+    fn name(&self) -> &'static str {
+        "ingress-controller"
+    }
+
+    async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
+        let Some(ingress) = self.ingresses.get_key(key) else { return Ok(None) };
+        let unusable = |Reference { name, .. }| {
+            let why = why_unusable(self.secrets.get(key.namespace(), &name).as_deref())?;
+            Some((name, why))
+        };
+        Ok(Some(Snapshot {
+            classes: self.classes.list(),
+            nodes: self.nodes.list().iter().filter_map(|node| GatewayNode::of(node)).collect(),
+            services: service_names(&ingress)
+                .filter_map(|name| self.services.get(key.namespace(), name))
+                .collect(),
+            unusable_secrets: secrets(&ingress).filter_map(unusable).collect(),
+            rivals: ingress::claims(&ingress)
+                .iter()
+                .flat_map(|claim| self.ingresses.by_index(BY_CLAIM, claim))
+                .collect(),
+            ingress,
+        }))
+    }
+
+    fn plan(&self, snapshot: &Snapshot, _: Timestamp) -> Plan {
+        ingress::plan(snapshot)
+    }
+}
+
+impl Controller for DefaultClass {
+    type Key = &'static str;
+    type Snapshot = (Vec<Arc<IngressClass>>, bool);
+
+    fn name(&self) -> &'static str {
+        "ingress-class-controller"
+    }
+
+    async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {
+        Ok(Some((self.classes.list(), self.nodes.list().iter().any(|node| has_gateway(node)))))
+    }
+
+    fn plan(&self, (classes, has_gateway): &Self::Snapshot, _: Timestamp) -> Plan {
+        ingress::plan_class(classes, *has_gateway)
+    }
+}

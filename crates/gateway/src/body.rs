@@ -1,0 +1,159 @@
+//! The body of a request on its way to an endpoint: streamed, bounded in size, and copied to mirrors.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use tokio::sync::mpsc;
+
+/// Frames that wait for a mirror; one that falls further behind loses its request, so that it never slows the original.
+const MIRROR_FRAMES_MAX: usize = 16;
+
+/// Why a body broke off.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error("the body is too large")]
+    TooLarge,
+    #[error("the time is over")]
+    TimedOut,
+    #[error("the original of a mirrored request broke off, or was too fast")]
+    MirrorLost,
+    #[error(transparent)]
+    Peer(#[from] hyper::Error),
+}
+
+/// Where an upload stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UploadState {
+    /// Complete, or it waits for the endpoint.
+    Sent,
+    WaitsForClient,
+    TooLarge,
+    /// The client has gone, or broke the framing.
+    Broken,
+}
+
+/// What a request's task knows of a body that it has given away.
+#[derive(Debug, Default)]
+pub(crate) struct Upload {
+    bytes: AtomicU64,
+    state: AtomicU8,
+}
+
+impl Upload {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn state(&self) -> UploadState {
+        let known = [UploadState::WaitsForClient, UploadState::TooLarge, UploadState::Broken];
+        let state = self.state.load(Ordering::Relaxed);
+        known.into_iter().find(|it| *it as u8 == state).unwrap_or(UploadState::Sent)
+    }
+
+    fn set(&self, state: UploadState) {
+        self.state.store(state as u8, Ordering::Relaxed);
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) enum RequestBody {
+    #[default]
+    Empty,
+    Client(Box<ClientBody>),
+    /// `None` is the end; a channel that closes without it has lost frames.
+    Mirror(mpsc::Receiver<Option<Bytes>>),
+}
+
+/// A body that a client sends.
+pub(crate) struct ClientBody {
+    incoming: Incoming,
+    bytes_max: u64,
+    upload: Arc<Upload>,
+    mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
+    /// Called for each frame, and dropped when the client has ended, which may be after the answer has.
+    on_frame: Box<dyn Fn() + Send + Sync>,
+}
+
+impl RequestBody {
+    pub(crate) fn of_client(
+        incoming: Incoming,
+        bytes_max: u64,
+        upload: Arc<Upload>,
+        on_frame: Box<dyn Fn() + Send + Sync>,
+    ) -> Self {
+        Self::Client(Box::new(ClientBody { incoming, bytes_max, upload, mirrors: Vec::new(), on_frame }))
+    }
+
+    /// A body that gets the same bytes, as this one is read.
+    pub(crate) fn mirror(&mut self) -> Self {
+        let Self::Client(body) = self else { return Self::Empty };
+        let (sender, receiver) = mpsc::channel(MIRROR_FRAMES_MAX);
+        body.mirrors.push(sender);
+        Self::Mirror(receiver)
+    }
+}
+
+impl ClientBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        self.upload.set(UploadState::WaitsForClient);
+        let frame = ready!(Pin::new(&mut self.incoming).poll_frame(cx)).transpose();
+        let frame = frame.inspect_err(|_| self.upload.set(UploadState::Broken))?;
+        self.upload.set(UploadState::Sent);
+        (self.on_frame)();
+        let data = frame.as_ref().and_then(Frame::data_ref);
+        if let Some(data) = data {
+            let length = data.len() as u64;
+            if self.upload.bytes.fetch_add(length, Ordering::Relaxed) + length > self.bytes_max {
+                self.upload.set(UploadState::TooLarge);
+                return Poll::Ready(Some(Err(BodyError::TooLarge)));
+            }
+            self.mirrors.retain(|mirror| mirror.try_send(Some(data.clone())).is_ok());
+        }
+        if data.is_none() || self.incoming.is_end_stream() {
+            // A mirror without room for the end fails, as it should.
+            self.mirrors.drain(..).for_each(|mirror| drop(mirror.try_send(None)));
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self.get_mut() {
+            Self::Empty => Poll::Ready(None),
+            Self::Client(body) => body.poll_frame(cx),
+            Self::Mirror(frames) => Poll::Ready(match ready!(frames.poll_recv(cx)) {
+                Some(data) => data.map(|data| Ok(Frame::data(data))),
+                None => Some(Err(BodyError::MirrorLost)),
+            }),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::Client(body) => body.incoming.is_end_stream(),
+            Self::Mirror(_) => false,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Client(body) => body.incoming.size_hint(),
+            Self::Mirror(_) => SizeHint::new(),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The certificates that routes name, from their copies in the gateways' namespace. A handshake takes what is here at
+//! that moment, so a changed Secret counts at once. Each is parsed when it is first needed.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use coracle_pki::Credential;
+use coracle_plan::gateway::copies::{self, AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
+use coracle_plan::gateway::table::Reference;
+use k8s_openapi::api::core::v1::Secret;
+use parking_lot::RwLock;
+use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::sign::CertifiedKey;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Certificates {
+    copies: RwLock<HashMap<Reference, Arc<Entry>>>,
+    generation: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    secret: Arc<Secret>,
+    key: OnceLock<Option<Arc<CertifiedKey>>>,
+}
+
+impl Certificates {
+    /// Takes in a Secret of the namespace; those that are no copies are ignored.
+    pub(crate) fn insert(&self, secret: Arc<Secret>) {
+        if let Some(reference) = copies::original(&secret) {
+            self.copies.write().insert(reference, Arc::new(Entry { secret, key: OnceLock::new() }));
+            self.generation.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn remove(&self, secret: &Secret) {
+        if let Some(reference) = copies::original(secret) {
+            self.copies.write().remove(&reference);
+            self.generation.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Grows with every change.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
+    }
+
+    /// A certificate with its key; `None` where there is none, or the two do not fit.
+    pub(crate) fn key(&self, reference: &Reference) -> Option<Arc<CertifiedKey>> {
+        let entry = self.copies.read().get(reference).cloned()?;
+        let parse = || {
+            let text = |key| String::from_utf8(bytes(&entry.secret, key)?.to_vec()).ok();
+            let credential = Credential { cert_pem: text(CERTIFICATE)?, key_pem: text(PRIVATE_KEY)? };
+            coracle_pki::tls::certified(&credential).ok().map(Arc::new)
+        };
+        entry.key.get_or_init(parse).clone()
+    }
+
+    /// The authorities of all these that exist.
+    pub(crate) fn authorities(&self, references: &[Reference]) -> RootCertStore {
+        let (mut roots, copies) = (RootCertStore::empty(), self.copies.read());
+        for pem in references.iter().filter_map(|it| bytes(&copies.get(it)?.secret, AUTHORITIES)) {
+            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).filter_map(Result::ok));
+        }
+        roots
+    }
+}
+
+/// The cryptography of this process.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    coracle_pki::tls::install();
+    CryptoProvider::get_default()
+        .map_or_else(|| Arc::new(rustls::crypto::ring::default_provider()), Arc::clone)
+}
+
+fn bytes<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
+    Some(&secret.data.as_ref()?.get(key)?.0)
+}

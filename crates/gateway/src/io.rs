@@ -1,0 +1,109 @@
+//! Byte streams. They are boxed, so that hyper and rustls are compiled for one type only.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A connection.
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+pub(crate) type BoxIo = Box<dyn Io>;
+
+/// Hears of what passes through an [`Observed`] connection.
+pub(crate) trait Observer: Unpin {
+    fn received(&self, bytes: &[u8]);
+    /// After each write: whether it has to wait for the peer.
+    fn sent(&self, is_blocked: bool);
+    /// The same after each flush, which need not have had anything to send.
+    fn flushed(&self, _is_blocked: bool) {}
+}
+
+/// A connection of which some bytes were read already, and are read again.
+pub(crate) struct Observed<O> {
+    pub(crate) io: BoxIo,
+    pub(crate) unread: Bytes,
+    pub(crate) observer: O,
+}
+
+impl Observer for () {
+    fn received(&self, _: &[u8]) {}
+    fn sent(&self, _: bool) {}
+}
+
+/// Is set whenever a byte moves.
+impl Observer for &AtomicBool {
+    fn received(&self, _: &[u8]) {
+        self.store(true, Ordering::Relaxed);
+    }
+
+    fn sent(&self, is_blocked: bool) {
+        self.fetch_or(!is_blocked, Ordering::Relaxed);
+    }
+}
+
+/// `io`, with `unread` before what comes next.
+pub(crate) fn rewind(io: BoxIo, unread: Bytes) -> BoxIo {
+    if unread.is_empty() { io } else { Box::new(Observed { io, unread, observer: () }) }
+}
+
+/// Carries bytes both ways until both sides have finished, one fails, or none has moved for `idle` to twice that.
+pub(crate) async fn splice(client: BoxIo, mut endpoint: BoxIo, idle: Duration) {
+    let has_moved = AtomicBool::new(false);
+    let mut client = Observed { io: client, unread: Bytes::new(), observer: &has_moved };
+    let mut copy = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut endpoint));
+    while tokio::time::timeout(idle, &mut copy).await.is_err() && has_moved.swap(false, Ordering::Relaxed) {}
+}
+
+impl<O: Observer> AsyncRead for Observed<O> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buf.filled().len());
+        if this.unread.is_empty() {
+            std::task::ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
+        } else {
+            let count = this.unread.len().min(buf.remaining());
+            buf.put_slice(&this.unread[..count]);
+            this.unread.advance(count);
+        }
+        this.observer.received(&buf.filled()[before..]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<O: Observer> AsyncWrite for Observed<O> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.io).poll_write(cx, data);
+        self.observer.sent(polled.is_pending());
+        polled
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.io).poll_write_vectored(cx, data);
+        self.observer.sent(polled.is_pending());
+        polled
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.io).poll_flush(cx);
+        self.observer.flushed(polled.is_pending());
+        polled
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,54 @@
+//! The way to endpoints: the node's network, in this process or behind the runtime's socket.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+
+use coracle_cri::Channel;
+use coracle_cri::network::v1::DialOpen;
+use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
+use coracle_network::Fabric;
+
+use crate::io::BoxIo;
+
+/// How a gateway reaches endpoints.
+#[derive(Debug, Clone)]
+pub struct Network(Transport);
+
+#[derive(Debug, Clone)]
+enum Transport {
+    InProcess(Fabric),
+    Socket(Channel),
+}
+
+impl Network {
+    /// By calls to a fabric of this process.
+    pub fn in_process(fabric: Fabric) -> Self {
+        Self(Transport::InProcess(fabric))
+    }
+
+    /// By the node network API at a unix socket. Must be called inside a tokio runtime.
+    pub fn behind(socket: &Path) -> Self {
+        Self(Transport::Socket(Channel::Socket(coracle_cri::connect_lazy(socket))))
+    }
+
+    /// Connects to an address or a name for `client`, by whose address NetworkPolicies judge.
+    pub(crate) async fn connect(&self, host: &str, port: u16, client: IpAddr) -> io::Result<BoxIo> {
+        match &self.0 {
+            Transport::InProcess(fabric) => {
+                let stream = fabric.dial_for(client, host, port).await.map_err(io::Error::other)?;
+                Ok(Box::new(stream))
+            }
+            Transport::Socket(channel) => {
+                let (address, client) = (host.to_owned(), client.to_string());
+                let open = DialOpen { address, port: port.into(), client, ..DialOpen::default() };
+                match coracle_cri::dial(NodeNetworkClient::new(channel.clone()), open).await {
+                    Ok(Some(stream)) => Ok(Box::new(stream)),
+                    // Pods of other runtimes have addresses that the host reaches.
+                    Ok(None) => Ok(Box::new(tokio::net::TcpStream::connect((host, port)).await?)),
+                    Err(status) => Err(io::Error::other(status.message().to_owned())),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! What the requests of one connection share, and what its task needs to know of them to find a client too slow.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use coracle_client::load::Reporter;
+use coracle_plan::gateway::nodes::OpenPorts;
+use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::certificates::Certificates;
+use crate::io::Observer;
+use crate::network::Network;
+use crate::routing::Router;
+use crate::settings::Settings;
+use crate::telemetry::Telemetry;
+use crate::upstream::Pool;
+
+/// Bytes of a head that are recorded. hyper reads no more than that of one.
+const RECORDED_BYTES_MAX: usize = 128 << 10;
+
+/// What all connections of a gateway share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) network: Network,
+    pub(crate) certificates: Certificates,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) reporter: Reporter,
+    pub(crate) open_ports: ArcSwap<OpenPorts>,
+}
+
+/// An open port.
+#[derive(Debug)]
+pub(crate) struct Port {
+    /// As objects name it.
+    pub(crate) number: u16,
+    /// As the host has it.
+    pub(crate) open_as: u16,
+    pub(crate) router: ArcSwap<Router>,
+}
+
+/// What a handshake has settled.
+#[derive(Debug)]
+pub(crate) struct TlsSession {
+    /// In lower case; empty where the client sent none.
+    pub(crate) server_name: String,
+    pub(crate) has_verified_client: bool,
+}
+
+/// A client's connection.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) port: Arc<Port>,
+    /// That of its thread.
+    pub(crate) pool: Arc<Pool>,
+    /// The peer, or whom the PROXY protocol names.
+    pub(crate) client: IpAddr,
+    pub(crate) tls: Option<TlsSession>,
+    pub(crate) activity: Activity,
+    /// `client` as text.
+    pub(super) client_text: HeaderValue,
+    /// Whether `client` is a proxy whose headers are believed.
+    pub(super) is_trusted: bool,
+    /// Its place among the gateway's connections; upgraded ones keep it.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// What goes on in a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// Answers and uploads that have not ended.
+    in_flight: AtomicUsize,
+    has_moved: AtomicBool,
+    is_write_blocked: AtomicBool,
+    /// The longest silence that the rule of any request has allowed, in seconds.
+    patience_s: AtomicU64,
+    /// What HTTP/1 has read since the last request ended.
+    head: Mutex<Vec<u8>>,
+}
+
+/// Counts as in flight on its connection until it is dropped.
+#[derive(Debug)]
+pub(super) struct InFlight(Arc<Connection>);
+
+impl Connection {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        port: Arc<Port>,
+        pool: Arc<Pool>,
+        client: IpAddr,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        Self {
+            is_trusted: shared.settings.trusts(client),
+            client_text: client.to_string().parse().unwrap_or(HeaderValue::from_static("unknown")),
+            shared,
+            port,
+            pool,
+            client,
+            tls: None,
+            activity: Activity::default(),
+            _permit: permit,
+        }
+    }
+
+    /// Whether the client speaks TLS, to this gateway or to a trusted proxy before it.
+    pub(super) fn client_has_tls(&self, headers: &HeaderMap) -> bool {
+        let forwarded = headers.get("x-forwarded-proto").filter(|_| self.is_trusted);
+        forwarded.map_or(self.tls.is_some(), |scheme| scheme == "https")
+    }
+
+    /// Where a client that has named the port `named` reaches `port`. One that has come to 8080 for 80 finds 443 at
+    /// 8443; before one that has named 80 stands somebody who maps the ports.
+    pub(super) fn reachable_port(&self, port: u16, named: Option<u16>) -> u16 {
+        let open = self.shared.open_ports.load().0.get(&port).copied().flatten();
+        open.filter(|_| named == Some(self.port.open_as)).unwrap_or(port)
+    }
+}
+
+impl Activity {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.load(Ordering::Relaxed) == 0 && !self.is_write_blocked.load(Ordering::Relaxed)
+    }
+
+    /// Whether a request began, or a byte of a body or an answer moved, since the last call.
+    pub(crate) fn take_has_moved(&self) -> bool {
+        self.has_moved.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn patience(&self) -> Duration {
+        Duration::from_secs(self.patience_s.load(Ordering::Relaxed))
+    }
+
+    /// Whether a head of HTTP/1 has begun and not ended.
+    pub(crate) fn has_partial_head(&self) -> bool {
+        !self.head.lock().is_empty()
+    }
+
+    /// Gives back the memory for heads.
+    pub(crate) fn forget_head(&self) {
+        *self.head.lock() = Vec::new();
+    }
+
+    pub(super) fn moved(&self) {
+        self.has_moved.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn allow_silence(&self, time: Duration) {
+        self.patience_s.fetch_max(time.as_secs(), Ordering::Relaxed);
+    }
+
+    /// Shows what was read for the request that begins now. It has the request's head unless that was pipelined.
+    pub(super) fn take_head<T>(&self, inspect: impl FnOnce(&[u8]) -> T) -> T {
+        let mut head = self.head.lock();
+        let found = inspect(&head);
+        head.clear();
+        found
+    }
+}
+
+/// For HTTP/1. The frames that HTTP/2 exchanges by itself say nothing of its requests.
+impl Observer for Arc<Connection> {
+    fn received(&self, bytes: &[u8]) {
+        if self.activity.in_flight.load(Ordering::Relaxed) > 0 {
+            return self.activity.moved();
+        }
+        let mut head = self.activity.head.lock();
+        let room = RECORDED_BYTES_MAX.saturating_sub(head.len());
+        head.extend_from_slice(&bytes[..bytes.len().min(room)]);
+    }
+
+    fn sent(&self, is_blocked: bool) {
+        self.flushed(is_blocked);
+        if !is_blocked {
+            self.activity.moved();
+        }
+    }
+
+    fn flushed(&self, is_blocked: bool) {
+        self.activity.is_write_blocked.store(is_blocked, Ordering::Relaxed);
+    }
+}
+
+impl InFlight {
+    pub(super) fn begin(connection: Arc<Connection>) -> Self {
+        connection.activity.in_flight.fetch_add(1, Ordering::Relaxed);
+        connection.activity.moved();
+        Self(connection)
+    }
+}
+
+impl std::ops::Deref for InFlight {
+    type Target = Arc<Connection>;
+
+    fn deref(&self) -> &Arc<Connection> {
+        &self.0
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.0.activity.moved();
+    }
+}

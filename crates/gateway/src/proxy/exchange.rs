@@ -1,0 +1,276 @@
+//! A request from its head to the last byte of its answer. The answer's body owns it, so that whichever way it ends,
+//! the connection to the endpoint is given back and the request is counted, once.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use http::header::{CONNECTION, HOST, ORIGIN, USER_AGENT};
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::time::{Instant, Sleep};
+
+use super::connection::{Connection, InFlight};
+use super::forward::{IDLE, Lease};
+use crate::body::{BodyError, RequestBody, Upload};
+use crate::io::splice;
+use crate::refusal::Refusal;
+use crate::routing::{Backend, Rule};
+use crate::telemetry::{Outcome, RequestSummary};
+
+/// How long a WebSocket or a stream of TLS may be silent, unless its rule says.
+pub(crate) const TUNNEL_IDLE: Duration = Duration::from_secs(3600);
+/// The status of a request whose client has gone before it had one.
+const CLIENT_CLOSED: u16 = 499;
+
+/// See the module.
+pub(super) struct Exchange {
+    pub(super) connection: InFlight,
+    /// When the answer must have ended.
+    pub(super) deadline: Option<Instant>,
+    /// Of a Service that scales to zero.
+    pub(super) load: Option<coracle_client::load::InFlight>,
+    began: Instant,
+    summary: Option<Box<RequestSummary>>,
+    rule: Option<Arc<Rule>>,
+    /// Index among the rule's.
+    backend: Option<usize>,
+    /// The request's `Origin` header.
+    origin: Option<HeaderValue>,
+    upload: Option<Arc<Upload>>,
+    lease: Option<Lease>,
+    status: u16,
+    refusal: Option<Refusal>,
+    /// Why the answer broke off.
+    failure: Option<String>,
+    bytes_sent: u64,
+}
+
+/// Where the body of an answer comes from.
+pub(super) enum Content {
+    Own(Bytes),
+    Endpoint(Incoming),
+    /// It has none, and then the client's connection and the endpoint's are joined.
+    Tunnel((OnUpgrade, OnUpgrade)),
+}
+
+/// The body of an answer to a client. One that breaks off ends with an error, so that it never looks complete.
+pub(crate) struct ResponseBody {
+    content: Content,
+    /// `None` where a tunnel has it.
+    exchange: Option<Box<Exchange>>,
+    /// Runs while the endpoint is waited for; with the bytes that had moved when it was set.
+    timer: Option<(Pin<Box<Sleep>>, u64)>,
+}
+
+impl Exchange {
+    pub(super) fn begin(connection: Arc<Connection>, head: &mut Parts) -> Box<Self> {
+        let telemetry = &connection.shared.telemetry;
+        let summary = telemetry.wants_summaries().then(|| {
+            Box::new(RequestSummary {
+                time: SystemTime::now(),
+                client: connection.client,
+                method: head.method.clone(),
+                host: head.headers.get(HOST).cloned().or_else(|| head.uri.authority()?.as_str().parse().ok()),
+                uri: head.uri.clone(),
+                version: head.version,
+                user_agent: head.headers.get(USER_AGENT).cloned(),
+                span: telemetry.exporter.as_ref().and_then(|exporter| exporter.begin(&mut head.headers)),
+            })
+        });
+        Box::new(Self {
+            connection: InFlight::begin(connection),
+            deadline: None,
+            load: None,
+            began: Instant::now(),
+            summary,
+            rule: None,
+            backend: None,
+            origin: None,
+            upload: None,
+            lease: None,
+            status: CLIENT_CLOSED,
+            refusal: None,
+            failure: None,
+            bytes_sent: 0,
+        })
+    }
+
+    pub(super) fn routed(&mut self, rule: &Arc<Rule>, head: &Parts) {
+        self.deadline = rule.timeouts.request.map(|time| self.began + time);
+        self.connection.activity.allow_silence(rule.timeouts.idle.unwrap_or(IDLE));
+        self.origin = head.headers.get(ORIGIN).cloned();
+        self.rule = Some(Arc::clone(rule));
+    }
+
+    pub(super) fn chosen<'a>(&mut self, rule: &'a Rule, backend: usize) -> &'a Backend {
+        self.backend = Some(backend);
+        &rule.backends[backend]
+    }
+
+    /// The client's body, as the endpoint gets it.
+    pub(super) fn upload(&mut self, body: Incoming, bytes_max: u64) -> RequestBody {
+        if body.is_end_stream() {
+            return RequestBody::Empty;
+        }
+        let in_flight = InFlight::begin(Arc::clone(&self.connection));
+        let upload = Arc::clone(self.upload.insert(Arc::default()));
+        RequestBody::of_client(body, bytes_max, upload, Box::new(move || in_flight.activity.moved()))
+    }
+
+    pub(super) fn uploading(&self) -> Option<Arc<Upload>> {
+        self.upload.clone()
+    }
+
+    pub(super) fn answered(&mut self, lease: Lease) {
+        self.deadline = lease.deadline;
+        self.lease = Some(lease);
+    }
+
+    pub(super) fn refused(&mut self, refusal: Refusal) {
+        self.refusal = Some(refusal);
+    }
+
+    /// Applies the filters of the way back, and hands the exchange to the body.
+    pub(super) fn respond(mut self: Box<Self>, answer: Response<Content>) -> Response<ResponseBody> {
+        let (mut head, content) = answer.into_parts();
+        self.status = self.refusal.as_ref().map_or(head.status, |refusal| refusal.status).as_u16();
+        let filters = self
+            .backend()
+            .into_iter()
+            .flat_map(|it| &it.filters)
+            .chain(self.rule.iter().flat_map(|it| &it.filters));
+        filters.for_each(|filter| filter.on_response(&mut head.headers, self.origin.as_ref()));
+        if self.refusal.is_some() && head.status == StatusCode::BAD_REQUEST {
+            // What follows a request that could not be read must not be taken for another.
+            head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        let body = match content {
+            Content::Tunnel(upgrades) => {
+                tokio::spawn(self.tunnel(upgrades));
+                ResponseBody { content: Content::Own(Bytes::new()), exchange: None, timer: None }
+            }
+            content => ResponseBody { content, exchange: Some(self), timer: None },
+        };
+        Response::from_parts(head, body)
+    }
+
+    async fn tunnel(self: Box<Self>, (client, endpoint): (OnUpgrade, OnUpgrade)) {
+        if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
+            let idle = self.idle_limit().unwrap_or(TUNNEL_IDLE);
+            splice(Box::new(TokioIo::new(client)), Box::new(TokioIo::new(endpoint)), idle).await;
+        }
+    }
+
+    fn backend(&self) -> Option<&Backend> {
+        self.rule.as_ref()?.backends.get(self.backend?)
+    }
+
+    fn idle_limit(&self) -> Option<Duration> {
+        self.rule.as_ref()?.timeouts.idle
+    }
+
+    fn bytes_received(&self) -> u64 {
+        self.upload.as_ref().map_or(0, |upload| upload.bytes())
+    }
+
+    /// Ready when the deadline has passed, or no byte of either body has moved for the rule's idle time.
+    fn poll_timeout(&self, timer: &mut Option<(Pin<Box<Sleep>>, u64)>, cx: &mut Context<'_>) -> Poll<()> {
+        let moved = self.bytes_sent + self.bytes_received();
+        let end = || {
+            let silent = Instant::now() + self.idle_limit().unwrap_or(IDLE);
+            self.deadline.map_or(silent, |deadline| deadline.min(silent))
+        };
+        let (sleep, moved_before) =
+            timer.get_or_insert_with(|| (Box::pin(tokio::time::sleep_until(end())), moved));
+        if std::mem::replace(moved_before, moved) != moved {
+            sleep.as_mut().reset(end());
+        }
+        sleep.as_mut().poll(cx)
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if let Some(lease) = &mut self.lease {
+            lease.release(&self.connection.pool);
+        }
+        let telemetry = &self.connection.shared.telemetry;
+        let upstream = self.backend().and_then(|backend| backend.upstream().ok());
+        let outcome = Outcome {
+            source: self.rule.as_ref().map(|rule| &rule.source),
+            service: upstream.map_or("", |upstream| &upstream.port.name),
+            endpoint: self.lease.as_ref().map(|lease| (lease.endpoint.host.as_str(), lease.endpoint.port)),
+            status: self.status,
+            error: self.refusal.as_ref().map(|refusal| &*refusal.why).or(self.failure.as_deref()),
+            duration: self.began.elapsed(),
+            bytes_received: self.bytes_received(),
+            bytes_sent: self.bytes_sent,
+        };
+        let metrics = self.rule.as_ref().map_or(&telemetry.metrics.unrouted, |rule| {
+            let cached = self.backend().map_or(&rule.metrics, |backend| &backend.metrics);
+            cached.get_or_init(|| telemetry.metrics.of(&rule.source, outcome.service))
+        });
+        metrics.observe(&outcome);
+        if let Some(summary) = &self.summary {
+            telemetry.record(summary, &outcome);
+        }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Self { content, exchange: Some(exchange), timer } = self.get_mut() else {
+            return Poll::Ready(None);
+        };
+        let frame = match content {
+            Content::Endpoint(_) if exchange.deadline.is_some_and(|end| end <= Instant::now()) => {
+                Some(Err(BodyError::TimedOut))
+            }
+            Content::Endpoint(body) => match Pin::new(body).poll_frame(cx) {
+                Poll::Ready(frame) => frame.map(|frame| frame.map_err(BodyError::Peer)),
+                Poll::Pending => {
+                    ready!(exchange.poll_timeout(timer, cx));
+                    Some(Err(BodyError::TimedOut))
+                }
+            },
+            Content::Own(bytes) if !bytes.is_empty() => Some(Ok(Frame::data(std::mem::take(bytes)))),
+            Content::Own(_) | Content::Tunnel(_) => None,
+        };
+        exchange.connection.activity.moved();
+        match &frame {
+            Some(Ok(frame)) => exchange.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64),
+            Some(Err(error)) => exchange.failure = Some(format!("the answer broke off: {error}")),
+            None => {}
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.content {
+            Content::Own(bytes) => bytes.is_empty(),
+            Content::Endpoint(body) => body.is_end_stream(),
+            Content::Tunnel(_) => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Own(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Endpoint(body) => body.size_hint(),
+            Content::Tunnel(_) => SizeHint::with_exact(0),
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! A request's way to an endpoint. It is tried again only where that is safe: when nothing of it was sent, or when it
+//! is idempotent, has no body, and its connection broke before any answer (RFC 9110, 9.2.2). An answer is final,
+//! whatever its status, and so is a timeout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_client::load::InFlight;
+use coracle_plan::gateway::table::Timeouts;
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::debug;
+
+use super::connection::Connection;
+use super::headers::user_agent;
+use crate::body::{RequestBody, Upload, UploadState};
+use crate::io::BoxIo;
+use crate::refusal::Refusal;
+use crate::upstream::{Endpoint, Endpoints, Pool, PoolKey, Preference, Sender, Upstream};
+
+/// How long an exchange may be silent, unless its rule says. Streams of events and of gRPC are often so for minutes.
+pub(super) const IDLE: Duration = Duration::from_secs(300);
+/// How long a connection to an endpoint may take, unless the rule says.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Endpoints that one request tries to connect to.
+const CONNECTS_MAX: usize = 3;
+/// How often a request is sent. An endpoint that closes its idle connections may break several at once.
+const SENDS_MAX: usize = 4;
+/// Mirrored requests under way in a process; further ones are not mirrored.
+static MIRRORS: Semaphore = Semaphore::const_new(1024);
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The way of one request.
+pub(super) struct Forward<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) upstream: &'a Upstream,
+    pub(super) timeouts: Timeouts,
+    /// The endpoint that the client's cookie names.
+    pub(super) session: Option<u64>,
+    pub(super) upload: Option<Arc<Upload>>,
+    /// Whether the request counts as load of a Service that scales to zero, so that a pod will come for it.
+    pub(super) wakes: bool,
+}
+
+/// The head of an endpoint's answer.
+pub(super) struct Answer {
+    pub(super) response: Response<Incoming>,
+    pub(super) lease: Lease,
+}
+
+/// The use of an endpoint until an answer has ended.
+pub(super) struct Lease {
+    pub(super) endpoint: Arc<Endpoint>,
+    /// When it must have.
+    pub(super) deadline: Option<Instant>,
+    sender: Option<Sender>,
+    /// Where the connection goes afterwards; `None` closes it.
+    pool_key: Option<PoolKey>,
+}
+
+impl<'a> Forward<'a> {
+    /// With the gateway's defaults.
+    fn plain(connection: &'a Connection, upstream: &'a Upstream, wakes: bool) -> Self {
+        Self { connection, upstream, timeouts: Timeouts::default(), session: None, upload: None, wakes }
+    }
+
+    /// The answer, by `deadline` if there is one.
+    pub(super) async fn send(
+        &self,
+        request: Request<RequestBody>,
+        deadline: Option<Instant>,
+    ) -> Result<Answer, Refusal> {
+        let mut next = Some(request);
+        for _ in 0..SENDS_MAX {
+            let Some(request) = next.take() else { break };
+            let (mut sender, mut lease) = match deadline {
+                Some(deadline) => timeout_at(deadline, self.lease()).await.map_err(|_| timed_out())??,
+                None => self.lease().await?,
+            };
+            let of_try = self.timeouts.backend_request.map(|time| Instant::now() + time);
+            lease.deadline = deadline.into_iter().chain(of_try).min();
+            let (head, body) = request.into_parts();
+            let is_repeatable = head.method.is_idempotent() && matches!(body, RequestBody::Empty);
+            let spare = is_repeatable.then(|| head.clone());
+            match self.in_time(sender.send(Request::from_parts(head, body)), lease.deadline).await? {
+                Ok(response) => {
+                    lease.sender = Some(sender);
+                    return Ok(Answer { response, lease });
+                }
+                Err(mut failure) => {
+                    debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "a request has no answer");
+                    next = failure
+                        .take_message()
+                        .or_else(|| Some(Request::from_parts(spare?, RequestBody::Empty)));
+                }
+            }
+        }
+        Err(match self.upload.as_ref().map(|upload| upload.state()) {
+            Some(UploadState::TooLarge) => {
+                Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large")
+            }
+            Some(UploadState::Broken) => Refusal::bad_request("the body broke off"),
+            _ => Refusal::new(StatusCode::BAD_GATEWAY, "the endpoint did not answer with HTTP"),
+        })
+    }
+
+    /// Waits for an answer for as long as the upload moves, and the rule's idle time beyond.
+    async fn in_time<T>(
+        &self,
+        answer: impl Future<Output = T>,
+        deadline: Option<Instant>,
+    ) -> Result<T, Refusal> {
+        let mut answer = std::pin::pin!(answer);
+        let uploaded = || self.upload.as_ref().map(|upload| upload.bytes());
+        loop {
+            let (before, silent) = (uploaded(), Instant::now() + self.timeouts.idle.unwrap_or(IDLE));
+            let end = deadline.map_or(silent, |deadline| deadline.min(silent));
+            match timeout_at(end, &mut answer).await {
+                Ok(answer) => return Ok(answer),
+                Err(_) if end == silent && uploaded() != before => {}
+                Err(_)
+                    if self.upload.as_ref().is_some_and(|it| it.state() == UploadState::WaitsForClient) =>
+                {
+                    return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"));
+                }
+                Err(_) => return Err(timed_out()),
+            }
+        }
+    }
+
+    /// A connection that can take a request: an idle one, or a new one.
+    async fn lease(&self) -> Result<(Sender, Lease), Refusal> {
+        let Connection { shared, pool, .. } = self.connection;
+        let mut attempts = Attempts::default();
+        loop {
+            let (endpoint, endpoints) = self.next_endpoint(&mut attempts).await?;
+            let mut pool_key =
+                (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &shared.certificates));
+            let sender = match pool_key.and_then(|key| pool.take(key)) {
+                Some(sender) => sender,
+                None => {
+                    // Boxed, since a handshake is large and most requests have none.
+                    let Some(sender) = Box::pin(self.handshake(&endpoint, &endpoints)).await else {
+                        continue;
+                    };
+                    if let (Sender::Http2(shared), Some(key)) = (&sender, pool_key) {
+                        pool.put(key, Sender::Http2(shared.clone()));
+                    }
+                    sender
+                }
+            };
+            // One of HTTP/2 has never left the pool.
+            pool_key.take_if(|_| matches!(sender, Sender::Http2(_)));
+            return Ok((sender, Lease { endpoint, deadline: None, sender: None, pool_key }));
+        }
+    }
+
+    /// The endpoint to try next.
+    async fn next_endpoint(
+        &self,
+        attempts: &mut Attempts,
+    ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
+        let endpoints = self.upstream.endpoints();
+        let preference = Preference { client: self.connection.client, session: self.session };
+        // A refusal may be a policy's, which no pod that comes would change.
+        let is_denied = endpoints.is_isolated && attempts.count >= CONNECTS_MAX;
+        if self.wakes && !is_denied {
+            attempts.count += 1;
+            return Box::pin(self.await_endpoint(preference, attempts)).await;
+        }
+        let Some(endpoint) = self.upstream.pick(&endpoints, preference) else {
+            return Err(Refusal::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the Service has no endpoint that is ready",
+            ));
+        };
+        attempts.count += 1;
+        let is_only = endpoints.usable.len() == 1 && attempts.last == Some(endpoint.id);
+        if is_only || attempts.count > CONNECTS_MAX {
+            return Err(Refusal::new(StatusCode::BAD_GATEWAY, "no endpoint accepts connections"));
+        }
+        attempts.last = Some(endpoint.id);
+        Ok((endpoint, endpoints))
+    }
+
+    /// Waits until a Service that scales to zero has an endpoint that has not just failed: one that is on its way out
+    /// refuses before the gateway hears of it, and one that has just started may not listen yet.
+    async fn await_endpoint(
+        &self,
+        preference: Preference,
+        attempts: &mut Attempts,
+    ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
+        let unavailable = |why: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why);
+        let mut place = None;
+        loop {
+            let changed = self.upstream.changed();
+            let endpoints = self.upstream.endpoints();
+            let endpoint = self.upstream.pick(&endpoints, preference);
+            let avoided = endpoint.as_ref().and_then(|endpoint| endpoint.avoided_for());
+            let patience =
+                endpoints.activation.as_ref().map_or(Duration::ZERO, |activation| activation.timeout);
+            if let (Some(endpoint), None) = (endpoint, avoided) {
+                return Ok((endpoint, endpoints));
+            }
+            let left =
+                patience.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
+            if left.is_zero() {
+                let reason =
+                    endpoints.activation.as_ref().and_then(|activation| activation.reason.as_deref());
+                return Err(unavailable(format!(
+                    "no pod became ready in time: {}",
+                    reason.unwrap_or("none is known to have failed")
+                )));
+            }
+            if place.is_none() {
+                place = Some(
+                    self.upstream
+                        .waiting
+                        .try_acquire()
+                        .map_err(|_| unavailable("too many requests wait for a pod".to_owned()))?,
+                );
+                self.connection.activity.allow_silence(patience);
+            }
+            // Whichever comes first, it looks again.
+            let _ = timeout(avoided.map_or(left, |avoided| avoided.min(left)), changed).await;
+        }
+    }
+
+    async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Option<Sender> {
+        Sender::handshake(self.connect(endpoint, endpoints).await?, self.upstream.port.is_http2).await.ok()
+    }
+
+    async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Option<BoxIo> {
+        let (shared, began) = (&self.connection.shared, Instant::now());
+        let connect =
+            self.upstream.connect(endpoint, self.connection.client, &shared.network, &shared.certificates);
+        let connected = timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await;
+        match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(io) => {
+                endpoint.connected();
+                Some(io)
+            }
+            Err(error) => {
+                debug!(endpoint = endpoint.host, port = endpoint.port, %error, "an endpoint was not reached");
+                // What a policy refuses one client says nothing of the endpoint; silence does.
+                if !endpoints.is_isolated || error.kind() == std::io::ErrorKind::TimedOut {
+                    endpoint.failed(began.elapsed());
+                }
+                None
+            }
+        }
+    }
+}
+
+/// The connections that one request has tried to make.
+#[derive(Default)]
+struct Attempts {
+    count: usize,
+    /// [`Endpoint::id`].
+    last: Option<u64>,
+    /// When it began to wait for a pod.
+    first_wait: Option<Instant>,
+}
+
+impl Lease {
+    /// Gives the connection back.
+    pub(super) fn release(&mut self, pool: &Arc<Pool>) {
+        if let (Some(key), Some(sender)) = (self.pool_key, self.sender.take()) {
+            pool.put(key, sender);
+        }
+    }
+}
+
+/// A connection to an endpoint for a stream of bytes, which counts as load until the second is dropped.
+pub(crate) async fn connect_stream(
+    connection: &Connection,
+    upstream: &Upstream,
+) -> Result<(BoxIo, Option<InFlight>), Refusal> {
+    let load = upstream.begin_load(&connection.shared.reporter, "", "");
+    let forward = Forward::plain(connection, upstream, load.is_some());
+    let mut attempts = Attempts::default();
+    loop {
+        let (endpoint, endpoints) = forward.next_endpoint(&mut attempts).await?;
+        if let Some(io) = forward.connect(&endpoint, &endpoints).await {
+            return Ok((io, load));
+        }
+    }
+}
+
+/// Sends a copy of a request, and throws the answer away.
+pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, request: Request<RequestBody>) {
+    let Ok(permit) = MIRRORS.try_acquire() else { return };
+    let connection = Arc::clone(connection);
+    tokio::spawn(timeout(MIRROR_TIMEOUT, async move {
+        let _permit = permit;
+        let load = upstream.begin_load(
+            &connection.shared.reporter,
+            request.uri().path(),
+            user_agent(request.headers()),
+        );
+        let forward = Forward::plain(&connection, &upstream, load.is_some());
+        if let Ok(Answer { mut response, mut lease }) = forward.send(request, None).await {
+            while let Some(Ok(_)) = response.body_mut().frame().await {}
+            lease.release(&connection.pool);
+        }
+    }));
+}
+
+fn timed_out() -> Refusal {
+    Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the endpoint did not answer in time")
+}

@@ -1,0 +1,169 @@
+//! The headers that a proxy checks, removes and adds (RFC 9110, 7.6; RFC 9112, 6).
+
+use coracle_plan::gateway::table::CookieAffinity;
+use http::header::{
+    CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST, SET_COOKIE, TE, TRANSFER_ENCODING, UPGRADE,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+
+use super::connection::Connection;
+use super::target::Target;
+use crate::refusal::Refusal;
+
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// Refuses a body whose length another server might read otherwise. hyper lets `Transfer-Encoding` win over
+/// `Content-Length` and hides the latter, which is safe; but a proxy before this one may have decided the other way.
+pub(super) fn check_framing(head: &Parts, connection: &Connection) -> Result<(), Refusal> {
+    let mut codings = head.headers.get_all(TRANSFER_ENCODING).iter();
+    let coding = codings.next();
+    if connection.activity.take_head(|raw| coding.is_some() && has_content_length(raw)) {
+        return Err(Refusal::bad_request("there is both a Content-Length and a Transfer-Encoding"));
+    }
+    if coding.is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        || codings.next().is_some()
+    {
+        return Err(Refusal::bad_request("the only Transfer-Encoding is chunked"));
+    }
+    Ok(())
+}
+
+fn has_content_length(raw: &[u8]) -> bool {
+    let lines = raw.trim_ascii_start().split(|byte| *byte == b'\n');
+    let mut head = lines.take_while(|line| !line.trim_ascii().is_empty());
+    head.any(|line| line.get(..15).is_some_and(|start| start.eq_ignore_ascii_case(b"content-length:")))
+}
+
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    let subtype = headers.get(CONTENT_TYPE).and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
+    // gRPC-Web has its own way to tell errors.
+    subtype.is_some_and(|rest| !rest.starts_with(b"-"))
+}
+
+/// Empty where there is none.
+pub(super) fn user_agent(headers: &HeaderMap) -> &str {
+    headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
+}
+
+/// Removes what is meant for this hop and tells who the client is. Answers the client's side of an upgrade, if it asks
+/// for one. `h2c` is never passed on: it would be a tunnel to the endpoint that no route sees into.
+pub(super) fn prepare_request(
+    head: &mut Parts,
+    connection: &Connection,
+    target: &Target,
+) -> Option<OnUpgrade> {
+    let headers = &mut head.headers;
+    let is_h2c = |it: &HeaderValue| it.to_str().is_ok_and(|text| text.to_ascii_lowercase().contains("h2c"));
+    let protocol =
+        headers.get(UPGRADE).filter(|it| !is_h2c(it) && has_token(headers, &CONNECTION, "upgrade")).cloned();
+    let wants_trailers = has_token(headers, &TE, "trailers");
+    // hyper answers `Expect` when the body is first read.
+    remove_hop_by_hop(headers, |name| *name == EXPECT || (!connection.is_trusted && tells_of_client(name)));
+    if wants_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+    }
+    add_forwarded(headers, connection, target);
+    let upgrade = head.extensions.remove::<OnUpgrade>()?;
+    headers.insert(UPGRADE, protocol?);
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    Some(upgrade)
+}
+
+pub(super) fn prepare_response(response: &mut Response<Incoming>) {
+    *response.version_mut() = Version::HTTP_11;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        remove_hop_by_hop(response.headers_mut(), |_| false);
+    }
+}
+
+/// Makes a request one of HTTP/1.1, which needs a `Host` and has all cookies in one header (RFC 9113, 8.2.3).
+pub(super) fn to_http1(head: &mut Parts, needs_chunks: bool, default_host: &str) {
+    let headers = &mut head.headers;
+    if needs_chunks {
+        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    if !headers.contains_key(HOST) {
+        headers.extend(default_host.parse().ok().map(|host| (HOST, host)));
+    }
+    if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
+        let joined = joined(headers.get_all(COOKIE).iter(), b"; ");
+        headers.extend(joined.map(|cookies| (COOKIE, cookies)));
+    }
+    head.version = Version::HTTP_11;
+}
+
+/// The endpoint that a client's cookie names.
+pub(super) fn session(headers: &HeaderMap, cookie: &CookieAffinity) -> Option<u64> {
+    let mut pairs =
+        headers.get_all(COOKIE).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(';'));
+    pairs.find_map(|pair| {
+        u64::from_str_radix(pair.trim().strip_prefix(&*cookie.name)?.strip_prefix('=')?, 16).ok()
+    })
+}
+
+pub(super) fn set_session(headers: &mut HeaderMap, cookie: &CookieAffinity, endpoint: u64) {
+    if let Ok(value) = format!("{}={endpoint:016x}{}", cookie.name, cookie.attributes).parse() {
+        headers.append(SET_COOKIE, value);
+    }
+}
+
+/// What a trusted proxy has said stays; all of others' is gone by now.
+fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &Target) {
+    let client = &connection.client_text;
+    let is_relayed = connection.is_trusted && headers.contains_key(X_FORWARDED_FOR);
+    let chain = is_relayed.then(|| joined(headers.get_all(X_FORWARDED_FOR).iter().chain([client]), b", "));
+    headers.insert(X_FORWARDED_FOR, chain.flatten().unwrap_or_else(|| client.clone()));
+    let (scheme, default_port) =
+        if connection.client_has_tls(headers) { ("https", "443") } else { ("http", "80") };
+    let port = || target.port().map_or(HeaderValue::from_static(default_port), HeaderValue::from);
+    headers.entry(X_REAL_IP).or_insert_with(|| client.clone());
+    headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
+    headers.entry(X_FORWARDED_HOST).or_insert_with(|| target.authority.clone());
+    headers.entry(X_FORWARDED_PORT).or_insert_with(port);
+}
+
+/// Servers in the manner of CGI read `_` as `-`.
+fn tells_of_client(name: &HeaderName) -> bool {
+    let starts = |start: &str| {
+        let mut given = name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        start.bytes().all(|byte| given.next() == Some(byte))
+    };
+    *name == FORWARDED || starts("x-forwarded-") || starts("x-real-ip")
+}
+
+/// Those that always are, those that `Connection` names, and those that `also` accepts. A client cannot have the host
+/// or the length removed so, since the request was routed and framed by them.
+fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool) {
+    let named =
+        headers.get_all(CONNECTION).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
+    let named = named.map(str::trim).filter(|name| {
+        !["keep-alive", "host", "content-length"].iter().any(|it| name.eq_ignore_ascii_case(it))
+    });
+    let is_hop_by_hop = |name: &HeaderName| {
+        matches!(
+            name.as_str(),
+            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+        )
+    };
+    let mut gone: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
+    gone.extend(headers.keys().filter(|name| is_hop_by_hop(name) || also(name)).cloned());
+    for name in gone {
+        headers.remove(name);
+    }
+}
+
+fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|given| given.trim().eq_ignore_ascii_case(token))
+}
+
+fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) -> Option<HeaderValue> {
+    HeaderValue::from_bytes(&values.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(separator)).ok()
+}

@@ -1,0 +1,174 @@
+//! One request: it is checked, routed and filtered here, and `forward` takes it to an endpoint. Neither body is ever
+//! buffered.
+
+mod connection;
+mod exchange;
+mod forward;
+mod headers;
+mod target;
+
+use std::sync::Arc;
+
+use http::header::{CONTENT_LENGTH, HOST};
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use http_body::Body as _;
+use hyper::body::Incoming;
+
+pub(crate) use self::connection::{Connection, Port, Shared, TlsSession};
+use self::exchange::{Content, Exchange};
+pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE};
+pub(crate) use self::forward::connect_stream;
+use self::forward::{Answer, Forward};
+use self::target::Target;
+use crate::body::RequestBody;
+use crate::refusal::Refusal;
+use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
+use crate::upstream::Upstream;
+
+/// The answer to a request.
+pub(crate) async fn handle(
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Response<ResponseBody> {
+    let (mut head, body) = request.into_parts();
+    let mut exchange = Exchange::begin(connection, &mut head);
+    let is_grpc = headers::is_grpc(&head.headers);
+    let answer = serve(&mut exchange, head, body).await.unwrap_or_else(|refusal| {
+        let response = refusal.to_response(is_grpc).map(Content::Own);
+        exchange.refused(refusal);
+        response
+    });
+    exchange.respond(answer)
+}
+
+async fn serve(
+    exchange: &mut Exchange,
+    mut head: Parts,
+    body: Incoming,
+) -> Result<Response<Content>, Refusal> {
+    let connection = Arc::clone(&exchange.connection);
+    headers::check_framing(&head, &connection)?;
+    let target = Target::take(&mut head)?;
+    let router = connection.port.router.load_full();
+    let listener = listener(&router, &connection, target.host())?;
+    let route = router.route(listener, target.host(), &head);
+    let route = route.ok_or(Refusal::new(StatusCode::NOT_FOUND, "no route has this host and path"))?;
+    let rule = Arc::clone(&route.rule);
+    exchange.routed(&rule, &head);
+    if body.size_hint().lower() > rule.body_bytes_max {
+        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"));
+    }
+    let upgrade = headers::prepare_request(&mut head, &connection, &target);
+    let asked = head.uri.clone();
+    let mut filters = Filters { route, connection: &connection, target: &target, mirrors: Vec::new() };
+    if let Some(answer) = filters.apply(&rule.filters, &mut head)? {
+        return Ok(answer);
+    }
+    let backend = exchange.chosen(&rule, rule.choose()?);
+    if let Some(answer) = filters.apply(&backend.filters, &mut head)? {
+        return Ok(answer);
+    }
+    let (upstream, mirrors) = (backend.upstream()?, filters.mirrors);
+    // A long exchange must not keep a whole table that has been replaced.
+    drop(router);
+
+    exchange.load =
+        upstream.begin_load(&connection.shared.reporter, asked.path(), headers::user_agent(&head.headers));
+    let mut body = exchange.upload(body, rule.body_bytes_max);
+    for mirror in mirrors {
+        let copy = request(head.clone(), body.mirror(), &mirror)?;
+        forward::mirror(&connection, mirror, copy);
+    }
+    let session = rule.affinity.as_ref().and_then(|cookie| headers::session(&head.headers, cookie));
+    let forward = Forward {
+        connection: &connection,
+        upstream,
+        timeouts: rule.timeouts,
+        session,
+        upload: exchange.uploading(),
+        wakes: exchange.load.is_some(),
+    };
+    let Answer { mut response, lease } =
+        forward.send(request(head, body, upstream)?, exchange.deadline).await?;
+    if let Some(cookie) = rule.affinity.as_ref().filter(|_| session != Some(lease.endpoint.id)) {
+        headers::set_session(response.headers_mut(), cookie, lease.endpoint.id);
+    }
+    exchange.answered(lease);
+    headers::prepare_response(&mut response);
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let client = upgrade
+            .ok_or(Refusal::new(StatusCode::BAD_GATEWAY, "the endpoint switched protocols unasked"))?;
+        let upgrades = (client, hyper::upgrade::on(&mut response));
+        return Ok(response.map(|_| Content::Tunnel(upgrades)));
+    }
+    Ok(response.map(Content::Endpoint))
+}
+
+/// The listener of a request. On a connection whose handshake was another's, the request would escape that listener's
+/// check of clients; it gets 421, and clients ask again on a connection of its own (RFC 9110, 15.5.20).
+fn listener<'a>(
+    router: &'a Router,
+    connection: &Connection,
+    host: &str,
+) -> Result<Option<&'a Listener>, Refusal> {
+    let listener = router.listener(host).filter(|listener| !listener.is_stream);
+    let (Some(listener), Some(session)) = (listener, &connection.tls) else { return Ok(listener) };
+    let is_own =
+        router.listener(&session.server_name).is_some_and(|of_session| std::ptr::eq(of_session, listener));
+    let verifies = listener
+        .tls
+        .as_ref()
+        .is_some_and(|tls| !tls.client_authorities.is_empty() && !tls.allows_unverified_clients);
+    if is_own && (session.has_verified_client || !verifies) {
+        Ok(Some(listener))
+    } else {
+        Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this connection was made for another host"))
+    }
+}
+
+/// The filters of a request's rule and backend, on its way in.
+struct Filters<'a> {
+    route: &'a Route,
+    connection: &'a Connection,
+    target: &'a Target,
+    mirrors: Vec<Arc<Upstream>>,
+}
+
+impl Filters<'_> {
+    /// The answer of the first that has one.
+    fn apply(&mut self, filters: &[Filter], head: &mut Parts) -> Result<Option<Response<Content>>, Refusal> {
+        let Self { route, connection, target, mirrors } = self;
+        for filter in filters {
+            let origin = Origin {
+                has_tls: connection.client_has_tls(&head.headers),
+                host: target.host(),
+                port: connection.port.number,
+                reachable_port: &|port| connection.reachable_port(port, target.port()),
+            };
+            match filter.on_request(head, &route.matcher, &origin)? {
+                Verdict::Continue => {}
+                Verdict::Mirror(upstream) => mirrors.push(Arc::clone(upstream)),
+                Verdict::Answer(answer) => return Ok(Some(answer.map(Content::Own))),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A request in the form of its upstream's protocol.
+fn request(mut head: Parts, body: RequestBody, upstream: &Upstream) -> Result<Request<RequestBody>, Refusal> {
+    if upstream.port.is_http2 {
+        let host = head.headers.remove(HOST);
+        let host = host.as_ref().map_or(upstream.port.name.as_bytes(), |host| host.as_bytes());
+        let scheme = if upstream.port.tls.is_some() { "https" } else { "http" };
+        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+        let uri = http::Uri::builder().scheme(scheme).authority(host).path_and_query(path).build();
+        head.uri = uri.map_err(|_| Refusal::bad_request("the host is not valid"))?;
+        head.version = http::Version::HTTP_2;
+    } else {
+        let needs_chunks = !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH);
+        headers::to_http1(&mut head, needs_chunks, &upstream.port.name);
+    }
+    Ok(Request::from_parts(head, body))
+}

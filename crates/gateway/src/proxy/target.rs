@@ -1,0 +1,173 @@
+//! What a request asks for, in the one form that both the gateway and the backend will read: a request whose host or
+//! path can be read in two ways is refused, or is forwarded as it was routed.
+
+use std::borrow::Cow;
+
+use http::header::HOST;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderValue, Method, StatusCode, Uri, Version};
+
+use crate::refusal::Refusal;
+
+/// The host of a request.
+#[derive(Debug)]
+pub(super) struct Target {
+    /// As the client wrote it; empty for HTTP/1.0 without one.
+    pub(super) authority: HeaderValue,
+    /// In lower case, without a port or a final dot.
+    host: String,
+    port: Option<u16>,
+}
+
+impl Target {
+    /// Checks a request's target, and leaves it in origin form with a normal path and one `Host`.
+    pub(super) fn take(head: &mut Parts) -> Result<Self, Refusal> {
+        if head.method == Method::CONNECT {
+            return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
+        }
+        let authority = authority(head)?;
+        let text = authority.to_str().unwrap_or(" ");
+        let (host, port) = split(text).ok_or(Refusal::bad_request("the host is not valid"))?;
+        let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let path = normalize(head.uri.path()).ok_or(Refusal::bad_request("the path is not valid"))?;
+        if matches!(path, Cow::Owned(_)) || head.uri.authority().is_some() {
+            let target = head.uri.query().map_or_else(|| path.to_string(), |query| format!("{path}?{query}"));
+            head.uri = Uri::try_from(target).map_err(|_| Refusal::bad_request("the path is not valid"))?;
+        }
+        Ok(Self { authority, host, port })
+    }
+
+    pub(super) fn host(&self) -> &str {
+        &self.host
+    }
+
+    pub(super) fn port(&self) -> Option<u16> {
+        self.port
+    }
+}
+
+/// RFC 9112, 3.2, and RFC 9113, 8.3.1.
+fn authority(head: &mut Parts) -> Result<HeaderValue, Refusal> {
+    let mut hosts = head.headers.get_all(HOST).iter();
+    match (hosts.next(), hosts.next(), head.uri.authority().map(Authority::as_str)) {
+        (_, Some(_), _) => Err(Refusal::bad_request("there are several Host headers")),
+        (Some(host), _, Some(of_uri)) if !host.as_bytes().eq_ignore_ascii_case(of_uri.as_bytes()) => {
+            Err(Refusal::bad_request("the Host header contradicts the request's target"))
+        }
+        (Some(host), ..) => Ok(host.clone()),
+        (None, _, Some(of_uri)) if head.version != Version::HTTP_11 => {
+            let host: HeaderValue =
+                of_uri.parse().map_err(|_| Refusal::bad_request("the host is not valid"))?;
+            head.headers.insert(HOST, host.clone());
+            Ok(host)
+        }
+        (None, ..) if head.version == Version::HTTP_10 => Ok(HeaderValue::from_static("")),
+        (None, ..) => Err(Refusal::bad_request("there is no Host header")),
+    }
+}
+
+/// A name or an address, and a port. Users, paths and lists have no place in it.
+fn split(authority: &str) -> Option<(&str, Option<u16>)> {
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => (host, port),
+        _ => (authority, ""),
+    };
+    let is_valid = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')),
+    };
+    if !is_valid || !port.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some((host, if port.is_empty() { None } else { Some(port.parse().ok()?) }))
+}
+
+/// RFC 3986, 6.2.2: letters, digits and `-._~` are decoded, and `.` and `..` resolved. `None` for a path that does not
+/// begin with a slash, or has a `..` that only some servers would see: beside an encoded slash, a backslash or a `;`.
+fn normalize(path: &str) -> Option<Cow<'_, str>> {
+    let rest = path.strip_prefix('/')?;
+    if !path.contains('%') && !path.contains("/.") && !path.contains('\\') {
+        return Some(Cow::Borrowed(path));
+    }
+    let (decoded, mut segments) = (decode_unreserved(rest), Vec::new());
+    for segment in decoded.split('/') {
+        match segment {
+            "." => {}
+            ".." => drop(segments.pop()),
+            _ if hides_parent(segment) => return None,
+            _ => segments.push(segment),
+        }
+    }
+    if matches!(decoded.rsplit('/').next(), Some("." | "..")) {
+        segments.push("");
+    }
+    Some(Cow::Owned(format!("/{}", segments.join("/"))))
+}
+
+/// A `%` that begins no escape is escaped itself, or decoding would make a new one of `%%32%65`.
+fn decode_unreserved(text: &str) -> String {
+    let mut pieces = text.split('%');
+    let mut decoded = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let digits = piece.get(..2).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => {
+                decoded.push(byte.into());
+                decoded.push_str(&piece[2..]);
+            }
+            Some(_) => decoded.extend(["%", piece]),
+            None => decoded.extend(["%25", piece]),
+        }
+    }
+    decoded
+}
+
+fn hides_parent(segment: &str) -> bool {
+    segment.contains("..") && {
+        let plain = segment.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/");
+        plain.split(['/', '\\']).any(|part| part.split(';').next() == Some(".."))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_have_one_reading() {
+        for (path, normal) in [
+            ("/", Some("/")),
+            ("/a//b", Some("/a//b")),
+            ("/.well-known/a..b", Some("/.well-known/a..b")),
+            ("/public/../admin", Some("/admin")),
+            ("/public/%2e%2E/%61dmin", Some("/admin")),
+            ("/../../a/./b/..", Some("/a/")),
+            ("/a%2Fb%20c%0d%0a", Some("/a%2Fb%20c%0d%0a")),
+            ("/%%32%65%%32%65/", Some("/%252e%252e/")),
+            ("/public/..%2Fadmin", None),
+            ("/public/x%5c..%5cadmin", None),
+            ("/public/..;/admin", None),
+            ("*", None),
+        ] {
+            assert_eq!(normalize(path).as_deref(), normal, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_a_name_or_an_address_and_a_port() {
+        for (authority, parts) in [
+            ("a.test", Some(("a.test", None))),
+            ("a.test:8443", Some(("a.test", Some(8443)))),
+            ("[::1]", Some(("[::1]", None))),
+            ("[::1]:80", Some(("[::1]", Some(80)))),
+            ("a.test:80@b.test", None),
+            ("a.test/b", None),
+            ("a.test, b.test", None),
+            ("a.test:+80", None),
+            ("a.test:99999", None),
+        ] {
+            assert_eq!(split(authority), parts, "{authority}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Whether a request has what a route asks for, and what its path becomes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use coracle_plan::gateway::table::{self, PathChange, PathMatch, ValueMatch};
+use http::request::Parts;
+use http::{HeaderName, Method};
+use regex::Regex;
+
+/// Compiled expressions, kept from one table to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Regexes(HashMap<String, Arc<Regex>>);
+
+impl Regexes {
+    fn get(&mut self, text: &str) -> Option<Arc<Regex>> {
+        if !self.0.contains_key(text) {
+            self.0.insert(text.to_owned(), Arc::new(Regex::new(text).ok()?));
+        }
+        self.0.get(text).cloned()
+    }
+
+    pub(super) fn forget_unused(&mut self) {
+        self.0.retain(|_, regex| Arc::strong_count(regex) > 1);
+    }
+}
+
+/// See [`table::Matcher`].
+#[derive(Debug, Default)]
+pub(crate) struct Matcher {
+    path: PathMatch,
+    /// That of `path`, if it is one.
+    regex: Option<Arc<Regex>>,
+    method: Option<Method>,
+    headers: Vec<(HeaderName, Value)>,
+    query: Vec<(String, Value)>,
+}
+
+#[derive(Debug)]
+enum Value {
+    Exact(String),
+    Regex(Arc<Regex>),
+}
+
+impl Matcher {
+    /// `None` where a name or an expression is none.
+    pub(super) fn new(matcher: &table::Matcher, regexes: &mut Regexes) -> Option<Self> {
+        let regex = if let PathMatch::Regex(text) = &matcher.path { Some(regexes.get(text)?) } else { None };
+        let mut value = |value: &ValueMatch| match value {
+            ValueMatch::Exact(text) => Some(Value::Exact(text.clone())),
+            ValueMatch::Regex(text) => regexes.get(text).map(Value::Regex),
+        };
+        let headers = matcher.headers.iter().map(|(name, it)| Some((name.parse().ok()?, value(it)?)));
+        let headers = headers.collect::<Option<_>>()?;
+        let query =
+            matcher.query.iter().map(|(name, it)| Some((name.clone(), value(it)?))).collect::<Option<_>>()?;
+        let method = matcher.method.as_deref().map(str::parse).transpose().ok()?;
+        Some(Self { path: matcher.path.clone(), regex, method, headers, query })
+    }
+
+    pub(super) fn matches(&self, request: &Parts) -> bool {
+        let has_header = |(name, value): &(HeaderName, Value)| {
+            request
+                .headers
+                .get_all(name)
+                .iter()
+                .any(|given| given.to_str().is_ok_and(|text| value.matches(text)))
+        };
+        let has_parameter = |(name, value): &(String, Value)| {
+            let mut parameters = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+            parameters.find(|(given, _)| given == name).is_some_and(|(_, text)| value.matches(&text))
+        };
+        self.matches_path(request.uri.path())
+            && self.method.as_ref().is_none_or(|method| *method == request.method)
+            && self.headers.iter().all(has_header)
+            && self.query.iter().all(has_parameter)
+    }
+
+    fn matches_path(&self, path: &str) -> bool {
+        match &self.path {
+            PathMatch::Exact(exact) => path == exact,
+            PathMatch::Prefix(prefix) => path
+                .strip_prefix(prefix.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            PathMatch::StartsWith(start) => path.starts_with(start.as_str()),
+            PathMatch::Regex(_) => self.regex.as_ref().is_some_and(|regex| regex.is_match(path)),
+        }
+    }
+
+    /// What a path that has matched becomes. It begins with a slash, and is as percent-encoded as it came: nothing is
+    /// decoded, so nothing in it can end the request line.
+    pub(super) fn change_path(&self, path: &str, change: &PathChange) -> String {
+        let changed = match (change, &self.path) {
+            (PathChange::Prefix(new), PathMatch::Prefix(old)) => {
+                format!("{}{}", new.trim_end_matches('/'), path.get(old.len()..).unwrap_or_default())
+            }
+            (PathChange::Full(new) | PathChange::Prefix(new), _) => new.clone(),
+            (PathChange::Template(template), _) => self.expand(path, template),
+        };
+        if changed.starts_with('/') { changed } else { format!("/{changed}") }
+    }
+
+    /// As nginx reads a template: `$1x` is the first capture and an `x`.
+    fn expand(&self, path: &str, template: &str) -> String {
+        let captures = self.regex.as_ref().and_then(|regex| regex.captures(path));
+        let mut pieces = template.split('$');
+        let mut expanded = pieces.next().unwrap_or_default().to_owned();
+        for piece in pieces {
+            match piece.chars().next().and_then(|first| first.to_digit(10)) {
+                Some(number) => {
+                    let capture = captures.as_ref().and_then(|all| all.get(number as usize));
+                    expanded.extend([capture.map_or("", |it| it.as_str()), &piece[1..]]);
+                }
+                None => expanded.extend(["$", piece]),
+            }
+        }
+        expanded
+    }
+}
+
+impl Value {
+    fn matches(&self, text: &str) -> bool {
+        match self {
+            Self::Exact(exact) => text == exact,
+            Self::Regex(regex) => regex.is_match(text),
+        }
+    }
+}

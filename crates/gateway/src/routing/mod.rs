@@ -1,0 +1,174 @@
+//! The routing table, compiled for requests: hosts are hashed, names of headers parsed, expressions built, and
+//! Services are upstreams. It is built whole and replaced whole; a request keeps the rule that it began with.
+
+mod cors;
+mod filter;
+mod hosts;
+mod matcher;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use coracle_plan::gateway::INGRESS_PORTS;
+use coracle_plan::gateway::table::{self, Protocol, Reference, ServerTls, ServicePort, Table};
+use http::request::Parts;
+
+pub(crate) use self::filter::{Filter, Origin, Verdict};
+use self::hosts::{HostMap, patterns};
+use self::matcher::Matcher;
+pub(crate) use self::matcher::Regexes;
+pub(crate) use self::rule::{Backend, Rule};
+use crate::upstream::Upstream;
+
+/// An address, or the node's own, and a port as objects name it.
+pub(crate) type Bind = (Option<IpAddr>, u16);
+
+/// Everything that is served at one address and port.
+#[derive(Debug, Default)]
+pub(crate) struct Router {
+    pub(crate) has_tls: bool,
+    listeners: HostMap<Listener>,
+    ingresses: Option<Arc<Ingresses>>,
+}
+
+/// See [`table::Listener`].
+#[derive(Debug)]
+pub(crate) struct Listener {
+    /// `None` without TLS, and where it is passed through.
+    pub(crate) tls: Option<ServerTls>,
+    /// Whether it carries byte streams instead of requests.
+    pub(crate) is_stream: bool,
+    routes: HostMap<Vec<Route>>,
+}
+
+#[derive(Debug, Default)]
+struct Ingresses {
+    routes: HostMap<Vec<Route>>,
+    certificates: HostMap<Vec<Reference>>,
+}
+
+/// See [`table::Route`].
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) matcher: Matcher,
+    pub(crate) rule: Arc<Rule>,
+}
+
+/// Turns a table into routers.
+pub(crate) struct Compiler<'a> {
+    upstream: &'a mut dyn FnMut(&ServicePort) -> Arc<Upstream>,
+    regexes: &'a mut Regexes,
+    /// By the address of their originals, which routes share.
+    rules: HashMap<usize, Arc<Rule>>,
+}
+
+/// The router of each port that a table needs.
+pub(crate) fn compile(
+    table: &Table,
+    regexes: &mut Regexes,
+    upstream: &mut dyn FnMut(&ServicePort) -> Arc<Upstream>,
+) -> BTreeMap<Bind, Router> {
+    let mut compiler = Compiler { upstream, regexes, rules: HashMap::new() };
+    let mut routers: BTreeMap<Bind, Router> = BTreeMap::new();
+    for listener in &table.listeners {
+        let router = routers.entry((listener.address, listener.port)).or_default();
+        router.has_tls = !matches!(listener.protocol, Protocol::Http(_));
+        *router.listeners.slot(&listener.host) = Some(compiler.listener(&listener.protocol));
+    }
+    if !table.ingress_routes.is_empty() {
+        let mut ingresses =
+            Ingresses { routes: compiler.routes(&table.ingress_routes), ..Ingresses::default() };
+        for (host, reference) in &table.ingress_certificates {
+            ingresses.certificates.slot(host).get_or_insert_default().push(reference.clone());
+        }
+        let ingresses = Arc::new(ingresses);
+        for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
+            let router =
+                routers.entry((None, port)).or_insert_with(|| Router { has_tls, ..Router::default() });
+            router.ingresses = (router.has_tls == has_tls).then(|| Arc::clone(&ingresses));
+        }
+    }
+    regexes.forget_unused();
+    routers
+}
+
+impl Compiler<'_> {
+    fn listener(&mut self, protocol: &Protocol) -> Listener {
+        match protocol {
+            Protocol::Http(routes) => Listener { tls: None, is_stream: false, routes: self.routes(routes) },
+            Protocol::Https(tls, routes) => {
+                Listener { tls: Some(tls.clone()), is_stream: false, routes: self.routes(routes) }
+            }
+            Protocol::Tls(tls, streams) => {
+                let mut routes: HostMap<Vec<Route>> = HostMap::default();
+                for stream in streams {
+                    let route = Route { matcher: Matcher::default(), rule: self.rule(&stream.rule) };
+                    routes.slot(&stream.host).get_or_insert_default().push(route);
+                }
+                Listener { tls: tls.clone(), is_stream: true, routes }
+            }
+        }
+    }
+
+    fn routes(&mut self, routes: &[table::Route]) -> HostMap<Vec<Route>> {
+        let mut by_host: HostMap<Vec<Route>> = HostMap::default();
+        for route in routes {
+            // `plan` has left out what cannot be compiled.
+            let Some(matcher) = Matcher::new(&route.matcher, self.regexes) else { continue };
+            let rule = self.rule(&route.rule);
+            // Most hosts have one route.
+            by_host
+                .slot(&route.host)
+                .get_or_insert_with(|| Vec::with_capacity(1))
+                .push(Route { matcher, rule });
+        }
+        by_host
+    }
+
+    fn rule(&mut self, rule: &Arc<table::Rule>) -> Arc<Rule> {
+        let compile = || Arc::new(Rule::new(rule, self.upstream));
+        Arc::clone(self.rules.entry(Arc::as_ptr(rule).addr()).or_insert_with(compile))
+    }
+}
+
+impl Router {
+    /// The most specific listener for a host or a server name, in lower case and without a port.
+    pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
+        patterns(host).find_map(|pattern| self.listeners.get(pattern))
+    }
+
+    /// The route of a request that belongs to `listener`.
+    pub(crate) fn route<'a>(
+        &'a self,
+        listener: Option<&'a Listener>,
+        host: &str,
+        request: &Parts,
+    ) -> Option<&'a Route> {
+        let tables = [listener.map(|it| &it.routes), self.ingresses.as_ref().map(|it| &it.routes)];
+        patterns(host).find_map(|pattern| {
+            let mut routes = tables.into_iter().filter_map(|table| table?.get(pattern)).flatten();
+            routes.find(|route| route.matcher.matches(request))
+        })
+    }
+
+    /// Whether Ingresses are served here.
+    pub(crate) fn has_ingresses(&self) -> bool {
+        self.ingresses.is_some()
+    }
+
+    /// The certificates that Ingresses have for a server name, the most specific first.
+    pub(crate) fn ingress_certificates<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Reference> {
+        patterns(name).filter_map(|pattern| self.ingresses.as_ref()?.certificates.get(pattern)).flatten()
+    }
+}
+
+impl Listener {
+    /// The rule for a stream with this server name.
+    pub(crate) fn stream_rule(&self, name: &str) -> Option<&Arc<Rule>> {
+        patterns(name).find_map(|pattern| Some(&self.routes.get(pattern)?.first()?.rule))
+    }
+}

@@ -1,0 +1,81 @@
+//! What is done with the requests of a route.
+
+use std::sync::{Arc, OnceLock};
+
+use coracle_plan::gateway::table::{self, CookieAffinity, ServicePort, Source, Timeouts};
+use http::StatusCode;
+
+use super::filter::Filter;
+use crate::refusal::Refusal;
+use crate::telemetry::RouteMetrics;
+use crate::upstream::Upstream;
+
+/// See [`table::Rule`].
+#[derive(Debug)]
+pub(crate) struct Rule {
+    pub(crate) source: Source,
+    pub(crate) filters: Vec<Filter>,
+    pub(crate) backends: Vec<Backend>,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) body_bytes_max: u64,
+    pub(crate) affinity: Option<CookieAffinity>,
+    /// Of requests that end before a backend is chosen; found with the first.
+    pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
+}
+
+/// See [`table::Backend`].
+#[derive(Debug)]
+pub(crate) struct Backend {
+    weight: u64,
+    target: Result<Arc<Upstream>, StatusCode>,
+    pub(crate) filters: Vec<Filter>,
+    /// Found with its first request.
+    pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
+}
+
+impl Rule {
+    pub(super) fn new(rule: &table::Rule, upstream: &mut dyn FnMut(&ServicePort) -> Arc<Upstream>) -> Self {
+        let filters = rule.filters.iter().map(|filter| Filter::new(filter, upstream)).collect();
+        let backend = |backend: &table::Backend| Backend {
+            weight: backend.weight.into(),
+            target: match &backend.target {
+                Ok(port) => Ok(upstream(port)),
+                Err(status) => {
+                    Err(StatusCode::from_u16(*status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))
+                }
+            },
+            filters: backend.filters.iter().map(|filter| Filter::new(filter, upstream)).collect(),
+            metrics: OnceLock::new(),
+        };
+        Self {
+            source: rule.source.clone(),
+            filters,
+            backends: rule.backends.iter().map(backend).collect(),
+            timeouts: rule.timeouts,
+            body_bytes_max: rule.body_bytes_max.unwrap_or(u64::MAX),
+            affinity: rule.affinity.clone(),
+            metrics: OnceLock::new(),
+        }
+    }
+
+    /// The index of a backend, by chance and weight.
+    pub(crate) fn choose(&self) -> Result<usize, Refusal> {
+        let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();
+        let mut lot = if self.backends.len() > 1 && total > 0 { rand::random_range(0..total) } else { 0 };
+        let index = self.backends.iter().position(|backend| {
+            let is_hit = lot < backend.weight;
+            lot = lot.saturating_sub(backend.weight);
+            is_hit
+        });
+        index.ok_or_else(|| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the route has no backend"))
+    }
+}
+
+impl Backend {
+    pub(crate) fn upstream(&self) -> Result<&Arc<Upstream>, Refusal> {
+        let refusal = |status: &StatusCode| {
+            Refusal::new(*status, "the route's backend is not valid; see its events or status")
+        };
+        self.target.as_ref().map_err(refusal)
+    }
+}

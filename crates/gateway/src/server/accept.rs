@@ -1,0 +1,110 @@
+//! From an accepted socket to the protocol that it speaks: the PROXY protocol, TLS, and then HTTP or a stream.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::tls::{Handshake, Terminator};
+use super::workers::Worker;
+use super::{http, proxy_protocol};
+use crate::io::{BoxIo, rewind, splice};
+use crate::proxy::{Connection, Port, Shared, TUNNEL_IDLE, connect_stream};
+use crate::routing::Rule;
+use crate::upstream::Pool;
+
+/// How long the PROXY protocol and TLS may take together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a failed accept, such as one for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Serves one port.
+pub(super) struct Acceptor {
+    pub(super) shared: Arc<Shared>,
+    pub(super) port: Arc<Port>,
+    pub(super) tls: Arc<Terminator>,
+    pub(super) connections: Arc<Semaphore>,
+    pub(super) workers: Vec<Worker>,
+    pub(super) stop: CancellationToken,
+}
+
+impl Acceptor {
+    /// Hands connections to the threads in turn, until the port is closed.
+    pub(super) async fn run(self: Arc<Self>, listener: TcpListener) {
+        for worker in self.workers.iter().cycle() {
+            let accept = async {
+                let permit = Arc::clone(&self.connections).acquire_owned().await.map_err(io::Error::other)?;
+                let (socket, peer) = listener.accept().await?;
+                io::Result::Ok((socket.into_std()?, peer.ip().to_canonical(), permit))
+            };
+            match self.stop.run_until_cancelled(accept).await {
+                None => return,
+                Some(Ok((socket, peer, permit))) => {
+                    worker.runtime.spawn(Arc::clone(&self).serve(
+                        socket,
+                        peer,
+                        Arc::clone(&worker.pool),
+                        permit,
+                    ));
+                }
+                Some(Err(error)) => {
+                    warn!(port = self.port.open_as, %error, "the gateway cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// What is large is boxed, so that an idle connection's task is small.
+    async fn serve(
+        self: Arc<Self>,
+        socket: std::net::TcpStream,
+        peer: IpAddr,
+        pool: Arc<Pool>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let handshake =
+            Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, peer, pool, permit)));
+        match handshake.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok((connection, Handshake::Http(io))) => {
+                http::serve(io, connection, self.stop.child_token()).await
+            }
+            Ok((connection, Handshake::Stream(io, rule))) => Box::pin(relay(io, &connection, &rule)).await,
+            Err(error) => debug!(%peer, %error, "a connection to the gateway did not begin"),
+        }
+    }
+
+    async fn handshake(
+        &self,
+        socket: std::net::TcpStream,
+        mut client: IpAddr,
+        pool: Arc<Pool>,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<(Arc<Connection>, Handshake)> {
+        let mut io: BoxIo = Box::new(TcpStream::from_std(socket)?);
+        if self.shared.settings.expects_proxy_protocol && self.shared.settings.trusts(client) {
+            let (source, unread) = proxy_protocol::read(&mut io).await?;
+            (client, io) = (source.unwrap_or(client), rewind(io, unread));
+        }
+        let mut connection =
+            Connection::new(Arc::clone(&self.shared), Arc::clone(&self.port), pool, client, permit);
+        let has_tls = self.port.router.load().has_tls;
+        let handshake =
+            if has_tls { self.tls.accept(io, &mut connection).await? } else { Handshake::Http(io) };
+        Ok((Arc::new(connection), handshake))
+    }
+}
+
+/// Carries a stream to a backend of its rule. Where there is none, the connection is closed.
+async fn relay(client: BoxIo, connection: &Connection, rule: &Rule) {
+    let connect = async { connect_stream(connection, rule.backends[rule.choose()?].upstream()?).await };
+    match connect.await {
+        Ok((endpoint, _load)) => splice(client, endpoint, TUNNEL_IDLE).await,
+        Err(refusal) => debug!(route = rule.source.name, why = %refusal.why, "a stream leads nowhere"),
+    }
+}

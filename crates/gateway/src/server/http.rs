@@ -1,0 +1,191 @@
+//! A client's connection of HTTP/1 or HTTP/2, with its limits. One timer for the connection looks at its activity each
+//! second, which is cheaper than timers for each request. An idle connection of HTTP/1 is taken from hyper, whose
+//! buffers are 16 KB, until its next byte comes.
+
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::io::{BoxIo, Observed, rewind};
+use crate::proxy::{Connection, ResponseBody, handle};
+
+/// Bytes of a request's head; beyond them the answer is 431. Cookies of single sign-on need more than nginx's 8 KB.
+const HEAD_BYTES_MAX: u32 = 60 << 10;
+/// How long a head may take from its first byte, and a new connection until then; beyond it the answer is 408.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an idle connection is kept. Longer than the 60 s of most load balancers, so that it is they who close.
+const KEEP_ALIVE: Duration = Duration::from_secs(75);
+/// Requests at once on a connection of HTTP/2.
+const STREAMS_MAX: u32 = 128;
+/// Streams that a client may reset before they were even taken up; beyond it the connection ends (CVE-2023-44487).
+const EARLY_RESETS_MAX: usize = 32;
+/// Bytes that wait in each direction of a connection of HTTP/1, and of a stream of HTTP/2.
+const BUFFER_BYTES: u32 = 128 << 10;
+const TICK: Duration = Duration::from_secs(1);
+/// How HTTP/2 begins, with TLS and without.
+const PREFACE: &[u8] = b"PRI ";
+const TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// Serves a connection until it ends. After `stop` it takes no further request.
+pub(super) async fn serve(mut io: BoxIo, connection: Arc<Connection>, stop: CancellationToken) {
+    let Some(mut unread) = first_bytes(&mut io, PREFACE.len(), HEAD_TIMEOUT, &stop).await else { return };
+    if unread.starts_with(PREFACE) {
+        return Box::pin(serve_http2(rewind(io, unread), connection, &stop)).await;
+    }
+    while let Some(parked) = Box::pin(serve_http1(io, unread, &connection, &stop)).await {
+        (io, unread) = parked;
+        if unread.is_empty() {
+            let Some(next) = first_bytes(&mut io, 1, KEEP_ALIVE, &stop).await else { return };
+            unread = next;
+        }
+    }
+}
+
+/// At least `count` bytes, unless the client closes or takes longer than `patience`. A request that is there already
+/// is served even after `stop`.
+async fn first_bytes(
+    io: &mut BoxIo,
+    count: usize,
+    patience: Duration,
+    stop: &CancellationToken,
+) -> Option<Bytes> {
+    let (mut buffer, mut filled) = ([0; 256], 0);
+    let read = async {
+        while filled < count {
+            filled += io.read(&mut buffer[filled..]).await.ok().filter(|read| *read > 0)?;
+        }
+        Some(())
+    };
+    tokio::select! {
+        biased;
+        read = timeout(patience, read) => read.ok()??,
+        () = stop.cancelled() => return None,
+    }
+    Some(Bytes::copy_from_slice(&buffer[..filled]))
+}
+
+/// Serves requests until the connection ends, or is idle: then it is given back with what was read of the next.
+async fn serve_http1(
+    io: BoxIo,
+    unread: Bytes,
+    connection: &Arc<Connection>,
+    stop: &CancellationToken,
+) -> Option<(BoxIo, Bytes)> {
+    let io = TokioIo::new(Observed { io, unread, observer: Arc::clone(connection) });
+    let mut builder = http1::Builder::new();
+    builder
+        .header_read_timeout(None)
+        .max_header_size(HEAD_BYTES_MAX as usize)
+        .max_buf_size(BUFFER_BYTES as usize);
+    let mut serving = builder.serve_connection(io, Proxy(Arc::clone(connection))).with_upgrades();
+    let (mut watch, mut tick, mut stopped) =
+        (Watch::new(connection), pin!(sleep(TICK)), pin!(stop.cancelled().fuse()));
+    let is_late = loop {
+        tokio::select! {
+            biased;
+            _ = &mut serving => return None,
+            () = &mut stopped => Pin::new(&mut serving).graceful_shutdown(),
+            () = &mut tick => match watch.look() {
+                State::Stalled => return None,
+                State::Idle(time) if connection.activity.has_partial_head() && time >= HEAD_TIMEOUT => break true,
+                State::Idle(_) if !connection.activity.has_partial_head() => break false,
+                State::Busy | State::Idle(_) => tick.as_mut().reset(Instant::now() + TICK),
+            },
+        }
+    };
+    let parts = serving.into_parts()?;
+    let Observed { mut io, unread, .. } = parts.io.into_inner();
+    connection.activity.forget_head();
+    if is_late {
+        // The connection ends whether or not the client takes this.
+        let _ = timeout(TICK, async { io.write_all(TIMED_OUT).await.and(io.shutdown().await) }).await;
+        return None;
+    }
+    // A copy, since a part of hyper's buffer keeps all of it.
+    Some((io, [parts.read_buf, unread].concat().into()))
+}
+
+async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &CancellationToken) {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.max_concurrent_streams(STREAMS_MAX).max_pending_accept_reset_streams(EARLY_RESETS_MAX);
+    builder.max_header_list_size(HEAD_BYTES_MAX).max_send_buf_size(BUFFER_BYTES as usize);
+    builder.initial_stream_window_size(4 * BUFFER_BYTES).initial_connection_window_size(16 * BUFFER_BYTES);
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(io), Proxy(Arc::clone(&connection))));
+    let (mut watch, mut tick, mut stopped) =
+        (Watch::new(&connection), pin!(sleep(HEAD_TIMEOUT)), pin!(stop.cancelled().fuse()));
+    loop {
+        tokio::select! {
+            biased;
+            _ = &mut serving => return,
+            () = &mut stopped => serving.as_mut().graceful_shutdown(),
+            () = &mut tick => {
+                match watch.look() {
+                    State::Stalled => return,
+                    // It has not answered the GOAWAY.
+                    State::Idle(time) if time >= KEEP_ALIVE + HEAD_TIMEOUT => return,
+                    State::Idle(time) if time >= KEEP_ALIVE => serving.as_mut().graceful_shutdown(),
+                    State::Busy | State::Idle(_) => {}
+                }
+                tick.as_mut().reset(Instant::now() + HEAD_TIMEOUT);
+            }
+        }
+    }
+}
+
+/// Tells from look to look how a connection does.
+struct Watch<'a> {
+    connection: &'a Connection,
+    last_moved: Instant,
+}
+
+enum State {
+    Busy,
+    /// Nothing has been in flight for so long.
+    Idle(Duration),
+    /// Requests are in flight and nothing moves, for longer than they would wait themselves: the client does not read.
+    Stalled,
+}
+
+impl<'a> Watch<'a> {
+    fn new(connection: &'a Connection) -> Self {
+        Self { connection, last_moved: Instant::now() }
+    }
+
+    fn look(&mut self) -> State {
+        let activity = &self.connection.activity;
+        if activity.take_has_moved() {
+            self.last_moved = Instant::now();
+            return State::Busy;
+        }
+        match self.last_moved.elapsed() {
+            silent if activity.is_idle() => State::Idle(silent),
+            silent if silent > activity.patience() * 2 + HEAD_TIMEOUT => State::Stalled,
+            _ => State::Busy,
+        }
+    }
+}
+
+/// The requests of one connection, for hyper.
+struct Proxy(Arc<Connection>);
+
+impl Service<Request<Incoming>> for Proxy {
+    type Response = Response<ResponseBody>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        Box::pin(handle(Arc::clone(&self.0), request).map(Ok))
+    }
+}

@@ -1,0 +1,170 @@
+//! The ports that routers need, and the threads that serve them. Both come with the first route. Each connection stays
+//! on one thread with the connections to its endpoints, as in nginx: waking another costs more than a request.
+
+mod accept;
+mod http;
+mod proxy_protocol;
+mod tls;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use coracle_plan::gateway::nodes::OpenPorts;
+use rustix::process::{Resource, getrlimit};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::Semaphore;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::accept::Acceptor;
+use self::workers::Workers;
+use crate::proxy::{Port, Shared};
+use crate::routing::{Bind, Router};
+
+/// Clients' connections at once, unless that is more than half of the files that the process may have open. Further
+/// ones wait in the kernel's backlog.
+const CONNECTIONS_MAX: u32 = 100_000;
+const BACKLOG: u32 = 4096;
+/// How long requests may take to end at shutdown; the whole program has four seconds.
+const DRAIN: Duration = Duration::from_secs(3);
+/// Ports that need a privilege, and those that stand for them where they cannot be opened.
+const STAND_INS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+
+/// See the module.
+pub(crate) struct Server {
+    shared: Arc<Shared>,
+    /// The node's own.
+    address: IpAddr,
+    /// A port is closed, and its connections drain, when its guard is dropped.
+    open: BTreeMap<Bind, (Arc<Port>, DropGuard)>,
+    /// Those that could not be opened.
+    closed: BTreeMap<Bind, Router>,
+    connections: Arc<Semaphore>,
+    connections_max: u32,
+    workers: Option<Arc<Workers>>,
+    tls: Arc<tls::Terminator>,
+}
+
+/// Something about a port that the node's administrator should hear of.
+#[derive(Debug)]
+pub(crate) struct PortProblem {
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Server {
+    pub(crate) fn new(shared: Arc<Shared>, node_ip: IpAddr) -> Self {
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| u32::try_from(files / 2).ok());
+        let connections_max = files.map_or(CONNECTIONS_MAX, |files| files.min(CONNECTIONS_MAX));
+        Self {
+            address: shared.settings.bind_address.unwrap_or(node_ip),
+            shared,
+            open: BTreeMap::new(),
+            closed: BTreeMap::new(),
+            connections: Arc::new(Semaphore::new(connections_max as usize)),
+            connections_max,
+            workers: None,
+            tls: Arc::default(),
+        }
+    }
+
+    /// Serves these from now on. Ports that stay keep their connections; new ones wait for [`Self::open_ports`].
+    pub(crate) fn set_routers(&mut self, mut routers: BTreeMap<Bind, Router>) {
+        self.open.retain(|bind, (port, _)| match routers.entry(*bind) {
+            Entry::Occupied(router) if router.get().has_tls == port.router.load().has_tls => {
+                port.router.store(Arc::new(router.remove()));
+                true
+            }
+            _ => false,
+        });
+        self.closed = routers;
+    }
+
+    /// Tries to open those that are not open.
+    pub(crate) fn open_ports(&mut self) -> Vec<PortProblem> {
+        let mut problems = Vec::new();
+        for (bind, router) in std::mem::take(&mut self.closed) {
+            match self.listen(bind, &mut problems) {
+                Ok((listener, workers)) => self.serve(bind, router, listener, workers),
+                Err(error) => {
+                    // The address of a Gateway is another node's.
+                    if bind.0.is_none() || error.kind() != io::ErrorKind::AddrNotAvailable {
+                        let message = format!("the gateway cannot serve port {}: {error}", bind.1);
+                        problems.push(PortProblem { reason: "GatewayPortUnavailable", message });
+                    }
+                    self.closed.insert(bind, router);
+                }
+            }
+        }
+        let closed =
+            self.closed.keys().filter(|(address, _)| address.is_none()).map(|(_, number)| (*number, None));
+        let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.open_as)));
+        self.shared.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
+        problems
+    }
+
+    pub(crate) fn has_closed_ports(&self) -> bool {
+        !self.closed.is_empty()
+    }
+
+    /// Closes all ports, and waits for their connections to end.
+    pub(crate) async fn drain(mut self) {
+        self.open.clear();
+        // Those that are left end with the threads.
+        let _ = tokio::time::timeout(DRAIN, self.connections.acquire_many(self.connections_max)).await;
+    }
+
+    fn listen(
+        &mut self,
+        (address, number): Bind,
+        problems: &mut Vec<PortProblem>,
+    ) -> io::Result<(TcpListener, Arc<Workers>)> {
+        let workers = match &self.workers {
+            Some(workers) => Arc::clone(workers),
+            None => Arc::clone(self.workers.insert(Arc::new(Workers::start()?))),
+        };
+        let (address, settings) = (address.unwrap_or(self.address), &self.shared.settings);
+        let bind = |port| workers.within(|| bind(SocketAddr::new(address, port)));
+        let configured =
+            [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
+        let stand_in = STAND_INS.into_iter().find(|it| it.0 == number);
+        let listener = match (configured.and_then(|it| it.1), stand_in) {
+            (Some(port), _) => bind(port),
+            (None, Some((_, stand_in))) => bind(number).or_else(|error| {
+                let listener = bind(stand_in)?;
+                let message = format!(
+                    "port {stand_in} of the gateway serves port {number}, which cannot be opened: {error}"
+                );
+                problems.push(PortProblem { reason: "GatewayPortReplaced", message });
+                Ok(listener)
+            }),
+            (None, None) => bind(number),
+        };
+        Ok((listener?, workers))
+    }
+
+    fn serve(&mut self, bind: Bind, router: Router, listener: TcpListener, workers: Arc<Workers>) {
+        let open_as = listener.local_addr().map_or(bind.1, |address| address.port());
+        let port = Arc::new(Port { number: bind.1, open_as, router: ArcSwap::from_pointee(router) });
+        let stop = CancellationToken::new();
+        self.open.insert(bind, (Arc::clone(&port), stop.clone().drop_guard()));
+        let (shared, tls, connections) =
+            (Arc::clone(&self.shared), Arc::clone(&self.tls), Arc::clone(&self.connections));
+        let acceptor = Acceptor { shared, port, tls, connections, workers: workers.handles(), stop };
+        workers.within(|| tokio::spawn(Arc::new(acceptor).run(listener)));
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    // Accepted connections inherit it.
+    socket.set_nodelay(true)?;
+    socket.bind(address).map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
+    socket.listen(BACKLOG)
+}

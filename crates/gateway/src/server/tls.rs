@@ -1,0 +1,209 @@
+//! TLS of clients: the server name decides whether it is passed through or ends here, and with which certificate.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use bytes::BytesMut;
+use coracle_pki::Credential;
+use coracle_plan::gateway::table::ServerTls;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{
+    Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate, ProducesTickets, WebPkiClientVerifier,
+};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_rustls::server::StartHandshake;
+
+use crate::certificates::{Certificates, provider};
+use crate::io::{BoxIo, rewind};
+use crate::proxy::{Connection, TlsSession};
+use crate::routing::{Router, Rule};
+
+/// Bytes that a ClientHello may take on the wire.
+const HELLO_BYTES_MAX: usize = 64 << 10;
+/// Name of the certificate for server names that have no other.
+const SELF_SIGNED_NAME: &str = "gateway.coracle.invalid";
+
+/// What a connection carries.
+pub(super) enum Handshake {
+    Http(BoxIo),
+    Stream(BoxIo, Arc<Rule>),
+}
+
+/// What handshakes share; made by the first.
+#[derive(Default)]
+pub(super) struct Terminator {
+    self_signed: OnceLock<Option<Arc<CertifiedKey>>>,
+    ticketer: OnceLock<Option<Arc<dyn ProducesTickets>>>,
+}
+
+impl Terminator {
+    /// Reads a ClientHello and does what its listener says; `connection` learns the outcome.
+    pub(super) async fn accept(&self, mut io: BoxIo, connection: &mut Connection) -> io::Result<Handshake> {
+        let (hello, raw) = read_hello(&mut io).await?;
+        let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+        let router = connection.port.router.load_full();
+        let listener = router.listener(&server_name);
+        let stream = listener.filter(|it| it.is_stream).and_then(|it| it.stream_rule(&server_name)).cloned();
+        let listener = listener.filter(|it| !it.is_stream || stream.is_some());
+        let tls = listener.and_then(|listener| listener.tls.as_ref());
+        match (&stream, tls) {
+            (Some(rule), None) => return Ok(Handshake::Stream(rewind(io, raw.freeze()), Arc::clone(rule))),
+            (None, None) if !router.has_ingresses() => {
+                return Err(io::Error::other("no listener has the server name"));
+            }
+            _ => {}
+        }
+        let certificates = &connection.shared.certificates;
+        let key = self
+            .key(&router, tls, &server_name, certificates)
+            .ok_or_else(|| io::Error::other("no certificate"))?;
+        let mut config = self.config(key, tls, certificates).map_err(io::Error::other)?;
+        if stream.is_none() {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        }
+        let has_verified_client =
+            tls.is_some_and(|it| !it.client_authorities.is_empty() && !it.allows_unverified_clients);
+        drop(router);
+        let io = Box::new(StartHandshake::from_parts(hello, io).into_stream(Arc::new(config)).await?);
+        connection.tls = Some(TlsSession { server_name, has_verified_client });
+        Ok(match stream {
+            Some(rule) => Handshake::Stream(io, rule),
+            None => Handshake::Http(io),
+        })
+    }
+
+    /// One of the listener that is valid for the name, or that of an Ingress, or the listener's first. Ingresses are
+    /// served without any, as by ingress-nginx, so that `curl -k` works before a certificate is issued.
+    fn key(
+        &self,
+        router: &Router,
+        tls: Option<&ServerTls>,
+        name: &str,
+        all: &Certificates,
+    ) -> Option<Arc<CertifiedKey>> {
+        let mut own = tls.iter().flat_map(|tls| &tls.certificates).filter_map(|reference| all.key(reference));
+        let valid = own.clone().find(|key| is_valid_for(key, name));
+        let found = valid
+            .or_else(|| router.ingress_certificates(name).find_map(|it| all.key(it)))
+            .or_else(|| own.next());
+        found.or_else(|| router.has_ingresses().then(|| self.self_signed.get_or_init(self_signed).clone())?)
+    }
+
+    fn config(
+        &self,
+        key: Arc<CertifiedKey>,
+        tls: Option<&ServerTls>,
+        certificates: &Certificates,
+    ) -> Result<ServerConfig, Box<dyn std::error::Error + Send + Sync>> {
+        let builder =
+            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+        let verified = tls.filter(|tls| !tls.client_authorities.is_empty());
+        let builder = match verified {
+            Some(tls) => {
+                let roots = Arc::new(certificates.authorities(&tls.client_authorities));
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
+                builder.with_client_cert_verifier(if tls.allows_unverified_clients {
+                    Arc::new(Lenient(verifier))
+                } else {
+                    verifier
+                })
+            }
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        // A session that is resumed skips the check of the client, which may have begun it at another listener.
+        if let (None, Some(ticketer)) =
+            (verified, self.ticketer.get_or_init(|| rustls::crypto::ring::Ticketer::new().ok()))
+        {
+            config.ticketer = Arc::clone(ticketer);
+        }
+        Ok(config)
+    }
+}
+
+/// The ClientHello, and all bytes that were read.
+async fn read_hello(io: &mut BoxIo) -> io::Result<(Accepted, BytesMut)> {
+    let (mut acceptor, mut raw) = (Acceptor::default(), BytesMut::new());
+    loop {
+        let start = raw.len();
+        raw.reserve(2048);
+        if start > HELLO_BYTES_MAX || io.read_buf(&mut raw).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut fresh = &raw[start..];
+        while !fresh.is_empty() && acceptor.read_tls(&mut fresh)? > 0 {}
+        match acceptor.accept() {
+            Ok(Some(hello)) => return Ok((hello, raw)),
+            Ok(None) => {}
+            Err((error, mut alert)) => {
+                let mut answer = Vec::new();
+                alert.write_all(&mut answer)?;
+                io.write_all(&answer).await?;
+                return Err(io::Error::other(error));
+            }
+        }
+    }
+}
+
+fn is_valid_for(key: &CertifiedKey, name: &str) -> bool {
+    let leaf = key.end_entity_cert().ok().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+    leaf.zip(ServerName::try_from(name).ok())
+        .is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+}
+
+fn self_signed() -> Option<Arc<CertifiedKey>> {
+    let made = rcgen::generate_simple_self_signed([SELF_SIGNED_NAME.to_owned()]).ok()?;
+    let credential = Credential { cert_pem: made.cert.pem(), key_pem: made.signing_key.serialize_pem() };
+    coracle_pki::tls::certified(&credential).ok().map(Arc::new)
+}
+
+/// Asks clients for a certificate, and serves them whatever they show.
+#[derive(Debug)]
+struct Lenient(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for Lenient {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

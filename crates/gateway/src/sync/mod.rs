@@ -1,0 +1,220 @@
+//! Keeps the gateway in step with the cluster. A change of endpoints or of a certificate counts at once, and touches
+//! only what it is about. A change of routes builds the whole table anew; those that come during a pause after that go
+//! together into the next, so that a large cluster in motion costs a bounded share of a core.
+
+mod announce;
+mod services;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use coracle_client::events::{Recorder, Type};
+use coracle_client::load::Reporter;
+use coracle_client::{Change, Informer, Informers, Object, Subscription};
+use coracle_plan::gateway::nodes::OpenPorts;
+use coracle_plan::gateway::table::{Protocol, Table};
+use coracle_plan::gateway::{NAMESPACE, ingress};
+use k8s_openapi::api::core::v1::{ObjectReference, Secret};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use self::services::Services;
+use crate::Clients;
+use crate::certificates::Certificates;
+use crate::proxy::Shared;
+use crate::routing::{self, Regexes};
+use crate::server::Server;
+use crate::settings::Config;
+use crate::telemetry::Telemetry;
+
+/// After a table is built, the next waits this many times as long as that took, and a second at most.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses after a port could not be opened, doubling. One that has just been closed is free in a moment.
+const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
+const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
+/// Reported as the source of events.
+const COMPONENT: &str = "gateway";
+
+/// Runs until `shutdown`, or until the informers end.
+pub(crate) async fn run(
+    config: Config,
+    clients: Clients,
+    telemetry: Arc<Telemetry>,
+    shutdown: &CancellationToken,
+) {
+    let (ports, announced) = watch::channel((!config.settings.is_disabled).then(OpenPorts::default));
+    let announce = announce::run(&config.node_name, &clients, announced);
+    if config.settings.is_disabled {
+        shutdown.run_until_cancelled(announce).await;
+        return;
+    }
+    let shared = Arc::new(Shared {
+        settings: config.settings.clone(),
+        network: config.network.clone(),
+        certificates: Certificates::default(),
+        telemetry,
+        reporter: Reporter::new(clients.client.clone(), COMPONENT, &config.node_name),
+        open_ports: ArcSwap::default(),
+    });
+    let mut server = Server::new(Arc::clone(&shared), config.node_ip);
+    let follow = async {
+        first_route(&clients.informers).await?;
+        Sync::new(&config, &clients, shared, ports).await.run(&mut server).await
+    };
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = announce => {}
+        _ = follow => {}
+    }
+    server.drain().await;
+}
+
+/// Waits until there is anything to serve; nothing else is watched before.
+async fn first_route(informers: &Informers) -> Option<()> {
+    informers.get::<Ingress>().subscribe().next().await.map(drop)
+}
+
+/// The loop's state.
+struct Sync {
+    node_name: String,
+    informers: Informers,
+    recorder: Recorder,
+    shared: Arc<Shared>,
+    ingresses: Informer<Ingress>,
+    classes: Informer<IngressClass>,
+    services: Services,
+    /// The copies of certificates, from when a table names one: their namespace is made for the first.
+    secrets: Option<Subscription<Secret>>,
+    regexes: Regexes,
+    ports: watch::Sender<Option<OpenPorts>>,
+    /// What was last said about ports.
+    reported: Vec<String>,
+}
+
+impl Sync {
+    async fn new(
+        config: &Config,
+        clients: &Clients,
+        shared: Arc<Shared>,
+        ports: watch::Sender<Option<OpenPorts>>,
+    ) -> Self {
+        let informers = clients.informers.clone();
+        let (ingresses, classes) = (informers.get::<Ingress>(), informers.get::<IngressClass>());
+        let (services, ..) = tokio::join!(
+            Services::synced(&informers, &config.node_name),
+            ingresses.synced(),
+            classes.synced()
+        );
+        Self {
+            node_name: config.node_name.clone(),
+            recorder: Recorder::new(clients.client.clone(), COMPONENT, &config.node_name),
+            informers,
+            shared,
+            ingresses,
+            classes,
+            services,
+            secrets: None,
+            regexes: Regexes::default(),
+            ports,
+            reported: Vec::new(),
+        }
+    }
+
+    /// Returns when an informer has ended.
+    async fn run(mut self, server: &mut Server) -> Option<()> {
+        let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
+        let (mut is_stale, mut next_build) = (true, Instant::now());
+        let (mut next_open, mut open_pause) = (Instant::now(), PORT_RETRY_MIN);
+        loop {
+            tokio::select! {
+                change = ingresses.next() => is_stale |= changes_routes(&change?),
+                change = classes.next() => is_stale |= change.map(|_| true)?,
+                changes_table = self.services.next() => is_stale |= changes_table?,
+                change = next_of(&mut self.secrets) => match change? {
+                    Change::Deleted(secret) => self.shared.certificates.remove(&secret),
+                    Change::Added(secret) | Change::Updated { new: secret, .. } => self.shared.certificates.insert(secret),
+                },
+                () = sleep_until(next_build), if is_stale => {
+                    // The table is made of the stores, which have all these.
+                    while ingresses.try_next().is_some() {}
+                    let began = Instant::now();
+                    self.build(server);
+                    (is_stale, next_build) = (false, Instant::now() + (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+                    (next_open, open_pause) = (Instant::now() + PORT_RETRY_MIN, PORT_RETRY_MIN);
+                }
+                () = sleep_until(next_open), if server.has_closed_ports() => {
+                    self.open_ports(server);
+                    open_pause = (open_pause * 2).min(PORT_RETRY_MAX);
+                    next_open = Instant::now() + open_pause;
+                }
+            }
+        }
+    }
+
+    fn build(&mut self, server: &mut Server) {
+        let table = ingress::table(&self.ingresses.list(), &self.classes.list(), &|namespace, name| {
+            self.services.get(namespace, name)
+        });
+        if self.secrets.is_none() && names_certificates(&table) {
+            self.secrets = Some(self.informers.get_in::<Secret>(NAMESPACE).subscribe());
+        }
+        server.set_routers(routing::compile(&table, &mut self.regexes, &mut |port| {
+            self.services.upstream(port)
+        }));
+        self.services.prune();
+        let of_listeners = table.listeners.iter().flat_map(|listener| match &listener.protocol {
+            Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
+            Protocol::Tls(..) => &[],
+        });
+        self.shared
+            .telemetry
+            .metrics
+            .retain(&mut of_listeners.chain(&table.ingress_routes).map(|route| &route.rule.source));
+        self.open_ports(server);
+    }
+
+    /// A problem is reported when it appears, not with every try that meets it again.
+    fn open_ports(&mut self, server: &mut Server) {
+        let problems = server.open_ports();
+        let name = Some(self.node_name.clone());
+        let node = ObjectReference {
+            kind: Some("Node".to_owned()),
+            uid: name.clone(),
+            name,
+            ..ObjectReference::default()
+        };
+        for problem in problems.iter().filter(|problem| !self.reported.contains(&problem.message)) {
+            warn!("{}", problem.message);
+            self.recorder.event(&node, Type::Warning, problem.reason, &problem.message);
+        }
+        self.reported = problems.into_iter().map(|problem| problem.message).collect();
+        self.ports.send_replace(Some(OpenPorts::clone(&self.shared.open_ports.load())));
+    }
+}
+
+/// A new status does not.
+fn changes_routes(change: &Change<Ingress>) -> bool {
+    match change {
+        Change::Updated { old, new } => {
+            old.spec != new.spec || old.metadata.annotations != new.metadata.annotations
+        }
+        Change::Added(_) | Change::Deleted(_) => true,
+    }
+}
+
+/// Listeners may name them in several places, and are few.
+fn names_certificates(table: &Table) -> bool {
+    !table.ingress_certificates.is_empty() || !table.listeners.is_empty()
+}
+
+async fn next_of<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Change<K>> {
+    match subscription {
+        Some(subscription) => subscription.next().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,112 @@
+//! Gives upstreams the endpoints of their Services, one Service at a time.
+
+use std::sync::Arc;
+
+use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
+use coracle_plan::gateway::table::ServicePort;
+use coracle_plan::object;
+use coracle_plan::scale_to_zero::Activation;
+use coracle_plan::services::{SERVICE_NAME, routing};
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+
+use crate::upstream::{Endpoints, Upstream, Upstreams};
+
+/// Index of EndpointSlices by `namespace/service`.
+const BY_SERVICE: &str = "gateway-service";
+
+/// See the module.
+pub(super) struct Services {
+    stores: Stores,
+    upstreams: Upstreams,
+    services: Subscription<Service>,
+    slices: Subscription<EndpointSlice>,
+    policies: Subscription<NetworkPolicy>,
+}
+
+struct Stores {
+    node_name: String,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    policies: Informer<NetworkPolicy>,
+}
+
+impl Services {
+    pub(super) async fn synced(informers: &Informers, node_name: &str) -> Self {
+        let node_name = node_name.to_owned();
+        let stores = Stores {
+            node_name,
+            services: informers.get(),
+            slices: informers.get(),
+            policies: informers.get(),
+        };
+        stores
+            .slices
+            .add_index(BY_SERVICE, |slice| service_of(slice).iter().map(ObjectKey::to_string).collect());
+        tokio::join!(stores.services.synced(), stores.slices.synced(), stores.policies.synced());
+        Self {
+            upstreams: Upstreams::default(),
+            services: stores.services.subscribe(),
+            slices: stores.slices.subscribe(),
+            policies: stores.policies.subscribe(),
+            stores,
+        }
+    }
+
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+        self.stores.services.get(Some(namespace), name)
+    }
+
+    pub(super) fn upstream(&mut self, port: &ServicePort) -> Arc<Upstream> {
+        self.upstreams.get(port, || self.stores.endpoints(port))
+    }
+
+    pub(super) fn prune(&mut self) {
+        self.upstreams.prune();
+    }
+
+    /// Applies the next change, and says whether it can change the table; `None` when an informer has ended.
+    /// Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<bool> {
+        let refresh = |upstream: Arc<Upstream>| upstream.set_endpoints(self.stores.endpoints(&upstream.port));
+        tokio::select! {
+            change = self.services.next() => {
+                let change = change?;
+                self.upstreams.of_service(&ObjectKey::of(&**change.object())).for_each(refresh);
+                return Some(!matches!(change, Change::Updated { old, new } if old.spec == new.spec));
+            }
+            change = self.slices.next() => {
+                let change = change?;
+                let mut services: Vec<_> = change.old().into_iter().chain([change.object()]).filter_map(|it| service_of(it)).collect();
+                services.dedup();
+                services.iter().flat_map(|service| self.upstreams.of_service(service)).for_each(refresh);
+            }
+            change = self.policies.next() => {
+                let namespace = ObjectKey::of(&**change?.object()).namespace;
+                self.upstreams.of_namespace(&namespace).for_each(refresh);
+            }
+        }
+        Some(false)
+    }
+}
+
+impl Stores {
+    fn endpoints(&self, port: &ServicePort) -> Endpoints {
+        let key = ObjectKey::new(&*port.namespace, &*port.name);
+        let Some(service) = self.services.get_key(&key) else { return Endpoints::default() };
+        let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
+        let routing = routing(&[&*service], &slices, &[] as &[Node]);
+        let Some(routed) = routing.services.first() else { return Endpoints::default() };
+        // An ExternalName may lead into any namespace.
+        let has_policies = !self.policies.list_in(&port.namespace).is_empty();
+        let is_isolated = has_policies || routed.external_name.split('.').nth(2) == Some("svc");
+        let mut endpoints = Endpoints::of(routed, port.port, &self.node_name, is_isolated);
+        endpoints.activation = Activation::of(&service);
+        endpoints
+    }
+}
+
+fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
+    Some(ObjectKey::new(slice.metadata.namespace.as_deref()?, object::label(&slice.metadata, SERVICE_NAME)?))
+}

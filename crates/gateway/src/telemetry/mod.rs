@@ -1,0 +1,78 @@
+//! What is told of each request: metrics always, a line of the access log and a span where they are configured.
+//! None of them ever makes a request wait.
+
+mod access_log;
+mod metrics;
+mod spans;
+
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime};
+
+use coracle_plan::gateway::table::Source;
+use http::{HeaderValue, Method, Uri, Version};
+
+pub(crate) use self::access_log::AccessLog;
+pub(crate) use self::metrics::{Metrics, RouteMetrics};
+pub(crate) use self::spans::{Exporter, SpanContext};
+use crate::settings::Config;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Telemetry {
+    pub(crate) metrics: Metrics,
+    pub(crate) access_log: Option<AccessLog>,
+    pub(crate) exporter: Option<Exporter>,
+}
+
+/// A request as it came.
+#[derive(Debug)]
+pub(crate) struct RequestSummary {
+    pub(crate) time: SystemTime,
+    pub(crate) client: IpAddr,
+    pub(crate) method: Method,
+    pub(crate) host: Option<HeaderValue>,
+    pub(crate) uri: Uri,
+    pub(crate) version: Version,
+    pub(crate) user_agent: Option<HeaderValue>,
+    pub(crate) span: Option<SpanContext>,
+}
+
+/// What came of a request.
+#[derive(Debug)]
+pub(crate) struct Outcome<'a> {
+    pub(crate) source: Option<&'a Source>,
+    /// Empty where none was chosen.
+    pub(crate) service: &'a str,
+    pub(crate) endpoint: Option<(&'a str, u16)>,
+    /// 499 where the client has gone before the answer, as nginx has it.
+    pub(crate) status: u16,
+    /// Why the gateway answered itself, or broke off.
+    pub(crate) error: Option<&'a str>,
+    pub(crate) duration: Duration,
+    pub(crate) bytes_received: u64,
+    pub(crate) bytes_sent: u64,
+}
+
+impl Telemetry {
+    pub(crate) fn new(config: &Config, access_log: Option<AccessLog>) -> Self {
+        Self { metrics: Metrics::new(&config.node_name), access_log, exporter: Exporter::new(config) }
+    }
+
+    /// Whether anybody needs a [`RequestSummary`].
+    pub(crate) fn wants_summaries(&self) -> bool {
+        self.access_log.is_some() || self.exporter.is_some()
+    }
+
+    pub(crate) fn record(&self, request: &RequestSummary, outcome: &Outcome<'_>) {
+        if let Some(log) = &self.access_log {
+            log.write(request, outcome);
+        }
+        if let Some(exporter) = &self.exporter {
+            exporter.export(request, outcome);
+        }
+    }
+}
+
+fn text(value: Option<&HeaderValue>) -> Option<&str> {
+    value?.to_str().ok()
+}

@@ -1,0 +1,195 @@
+//! The endpoints of a Service's port, and which of them takes a request. The rules are kube-proxy's: the ready ones;
+//! where none is, those that still serve while they terminate; with a Local traffic policy, those of this node.
+//! Besides, an endpoint that could not be reached is avoided for a while: the cluster takes 40 s to notice a dead node.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use coracle_plan::scale_to_zero::Activation;
+use coracle_plan::services::{self, Protocol};
+use parking_lot::Mutex;
+
+use super::Preference;
+
+/// How long an endpoint is avoided after a first failure: a program that has just started listens soon. It doubles
+/// with each further one, and is never less than four times what the failure took.
+const AVOID_MIN: Duration = Duration::from_millis(5);
+const AVOID_MAX: Duration = Duration::from_secs(30);
+
+/// Where the requests for one port may go.
+#[derive(Debug, Default)]
+pub(crate) struct Endpoints {
+    pub(crate) usable: Vec<Arc<Endpoint>>,
+    /// `sessionAffinity: ClientIP`.
+    has_client_affinity: bool,
+    /// The namespace has NetworkPolicies. They judge each client, so no connection serves a second request.
+    pub(crate) is_isolated: bool,
+    /// Where the Service scales to zero.
+    pub(crate) activation: Option<Activation>,
+}
+
+/// An address and a port.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    /// An IP address, or the name of an ExternalName.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// The same on all nodes.
+    pub(crate) id: u64,
+    /// Spares the lock while all is well.
+    has_failed: AtomicBool,
+    /// Until when it is avoided, and for how long that was.
+    avoided: Mutex<Option<(Instant, Duration)>>,
+}
+
+impl Endpoints {
+    /// Those of the TCP port `number` of a Service, as the node `node_name` sees them.
+    pub(crate) fn of(service: &services::Service, number: u16, node_name: &str, is_isolated: bool) -> Self {
+        let port = service.ports.iter().find(|port| port.port == number && port.protocol == Protocol::Tcp);
+        let all = port.iter().flat_map(|port| &port.endpoints);
+        let near = all.filter(|endpoint| !service.internal_local || endpoint.node == node_name);
+        let has_ready = near.clone().any(|endpoint| endpoint.ready);
+        let usable = near.filter(|it| if has_ready { it.ready } else { it.serving && it.terminating });
+        let usable = match &*service.external_name {
+            "" => usable.map(|endpoint| Endpoint::new(endpoint.address.to_string(), endpoint.port)).collect(),
+            name => vec![Endpoint::new(name.to_owned(), number)],
+        };
+        Self { usable, has_client_affinity: service.affinity_timeout_s > 0, is_isolated, activation: None }
+    }
+
+    pub(super) fn inherit(&mut self, former: &Self) {
+        let former: HashMap<u64, &Arc<Endpoint>> = former.usable.iter().map(|it| (it.id, it)).collect();
+        for endpoint in &mut self.usable {
+            if let Some(known) = former.get(&endpoint.id) {
+                *endpoint = Arc::clone(known);
+            }
+        }
+    }
+
+    pub(super) fn pick(
+        &self,
+        preference: Preference,
+        turn: impl FnOnce() -> usize,
+    ) -> Option<&Arc<Endpoint>> {
+        let mut healthy = self.usable.iter().filter(|endpoint| endpoint.avoided_for().is_none());
+        if let Some(own) = preference.session.and_then(|id| healthy.clone().find(|it| it.id == id)) {
+            return Some(own);
+        }
+        if self.has_client_affinity {
+            // Rendezvous hashing: all nodes agree without any state, and few clients move when endpoints change.
+            let weight = |endpoint: &&Arc<Endpoint>| {
+                let mut hasher = DefaultHasher::new();
+                (endpoint.id, preference.client).hash(&mut hasher);
+                hasher.finish()
+            };
+            return healthy.max_by_key(weight).or(self.usable.first());
+        }
+        let turn = turn();
+        let next = self.usable.get(turn.checked_rem(self.usable.len())?)?;
+        if next.avoided_for().is_none() {
+            return Some(next);
+        }
+        turn.checked_rem(healthy.clone().count()).and_then(|index| healthy.nth(index)).or(Some(next))
+    }
+}
+
+impl Endpoint {
+    fn new(host: String, port: u16) -> Arc<Self> {
+        let digest = ring::digest::digest(&ring::digest::SHA256, format!("{host}:{port}").as_bytes());
+        let id = digest.as_ref().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
+        Arc::new(Self { host, port, id, has_failed: AtomicBool::new(false), avoided: Mutex::new(None) })
+    }
+
+    /// How much longer it is avoided, if it is.
+    pub(crate) fn avoided_for(&self) -> Option<Duration> {
+        if !self.has_failed.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.avoided.lock().and_then(|(until, _)| until.checked_duration_since(Instant::now()))
+    }
+
+    /// A connection was not made, which took so long to find out.
+    pub(crate) fn failed(&self, took: Duration) {
+        let (now, mut avoided) = (Instant::now(), self.avoided.lock());
+        let pause = match *avoided {
+            // Requests that fail together count once.
+            Some((until, _)) if until > now => return,
+            Some((_, pause)) => pause * 2,
+            None => AVOID_MIN,
+        };
+        let pause = pause.max(took * 4).min(AVOID_MAX);
+        *avoided = Some((now + pause, pause));
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn connected(&self) {
+        if self.has_failed.swap(false, Ordering::Relaxed) {
+            *self.avoided.lock() = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Endpoints as last byte of the address, node, and whether they are ready or only serve.
+    fn service(endpoints: &[(u8, &str, bool)]) -> services::Service {
+        let endpoint = |&(byte, node, ready): &(u8, &str, bool)| services::Endpoint {
+            address: [10, 0, 0, byte].into(),
+            port: 8080,
+            node: node.to_owned(),
+            hostname: String::new(),
+            ready,
+            serving: true,
+            terminating: !ready,
+        };
+        let endpoints = endpoints.iter().map(endpoint).collect();
+        let port = services::Port {
+            name: String::new(),
+            protocol: Protocol::Tcp,
+            port: 80,
+            node_port: 0,
+            endpoints,
+        };
+        services::Service { ports: vec![port], ..services::Service::default() }
+    }
+
+    fn picked(endpoints: &Endpoints, session: Option<u64>) -> Vec<&str> {
+        let preference = Preference { client: [192, 0, 2, 1].into(), session };
+        let hosts = (0..6).filter_map(|turn| endpoints.pick(preference, || turn)).map(|it| it.host.as_str());
+        hosts.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn readiness_and_traffic_policy_are_those_of_kube_proxy() {
+        let mixed = service(&[(1, "here", false), (2, "there", true), (3, "there", true)]);
+        assert_eq!(picked(&Endpoints::of(&mixed, 80, "here", false), None), ["10.0.0.2", "10.0.0.3"]);
+        assert_eq!(picked(&Endpoints::of(&mixed, 81, "here", false), None), [""; 0]);
+        let local = services::Service { internal_local: true, ..mixed.clone() };
+        assert_eq!(picked(&Endpoints::of(&local, 80, "here", false), None), ["10.0.0.1"]);
+        let sticky = services::Service { affinity_timeout_s: 60, ..mixed };
+        assert_eq!(picked(&Endpoints::of(&sticky, 80, "here", false), None).len(), 1);
+    }
+
+    #[test]
+    fn an_endpoint_that_failed_is_avoided_while_there_are_others() {
+        let service = service(&[(1, "", true), (2, "", true)]);
+        let before = Endpoints::of(&service, 80, "", false);
+        let session = Some(before.usable[0].id);
+        assert_eq!(picked(&before, session), ["10.0.0.1"]);
+        before.usable[0].failed(AVOID_MAX);
+        let mut after = Endpoints::of(&service, 80, "", false);
+        after.inherit(&before);
+        assert_eq!(picked(&after, session), ["10.0.0.2"]);
+        after.usable[1].failed(AVOID_MAX);
+        assert_eq!(picked(&after, None), ["10.0.0.1", "10.0.0.2"]);
+        after.usable[0].connected();
+        assert_eq!(picked(&after, None), ["10.0.0.1"]);
+    }
+}

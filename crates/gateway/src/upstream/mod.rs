@@ -1,0 +1,158 @@
+//! The ports of Services that routes lead to. Their endpoints change apart from the routing table, one Service at a
+//! time, so that a pod which becomes Ready is used at once however many routes there are.
+
+mod endpoints;
+mod pool;
+mod tls;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::ArcSwap;
+use coracle_client::ObjectKey;
+use coracle_client::load::{Gauge, InFlight, Reporter};
+use coracle_plan::gateway::table::ServicePort;
+use tokio::sync::{Notify, Semaphore};
+
+pub(crate) use self::endpoints::{Endpoint, Endpoints};
+pub(crate) use self::pool::{Pool, PoolKey, Sender};
+use crate::certificates::Certificates;
+use crate::io::BoxIo;
+use crate::network::Network;
+
+/// Requests that one node holds for one port while a pod starts; further ones get 503.
+const WAITING_MAX: usize = 10_000;
+
+/// One port of a Service, spoken to in one way.
+#[derive(Debug)]
+pub(crate) struct Upstream {
+    pub(crate) port: ServicePort,
+    /// Never that of another in this process.
+    id: u64,
+    endpoints: ArcSwap<Endpoints>,
+    changed: Notify,
+    turn: AtomicUsize,
+    tls: tls::Connector,
+    /// Of a Service that scales to zero, from its first request on.
+    gauge: OnceLock<Gauge>,
+    /// Places for requests that wait for a pod.
+    pub(crate) waiting: Semaphore,
+}
+
+/// All upstreams that rules still hold.
+#[derive(Debug, Default)]
+pub(crate) struct Upstreams {
+    by_service: HashMap<ObjectKey, Vec<Weak<Upstream>>>,
+}
+
+/// Whom a client should reach, if it is there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Preference {
+    pub(crate) client: IpAddr,
+    /// [`Endpoint::id`] of its session.
+    pub(crate) session: Option<u64>,
+}
+
+impl Upstreams {
+    /// The upstream of a port; a new one gets its first endpoints from `endpoints`.
+    pub(crate) fn get(&mut self, port: &ServicePort, endpoints: impl FnOnce() -> Endpoints) -> Arc<Upstream> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let known = self.by_service.entry(ObjectKey::new(&*port.namespace, &*port.name)).or_default();
+        if let Some(found) = known.iter().filter_map(Weak::upgrade).find(|it| it.port == *port) {
+            return found;
+        }
+        let upstream = Arc::new(Upstream {
+            port: port.clone(),
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            endpoints: ArcSwap::from_pointee(endpoints()),
+            changed: Notify::new(),
+            // So that the nodes do not all begin with the same endpoint.
+            turn: AtomicUsize::new(rand::random::<u16>().into()),
+            tls: tls::Connector::default(),
+            gauge: OnceLock::new(),
+            waiting: Semaphore::new(WAITING_MAX),
+        });
+        known.push(Arc::downgrade(&upstream));
+        upstream
+    }
+
+    pub(crate) fn of_service(&self, service: &ObjectKey) -> impl Iterator<Item = Arc<Upstream>> {
+        self.by_service.get(service).into_iter().flatten().filter_map(Weak::upgrade)
+    }
+
+    pub(crate) fn of_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<Upstream>> {
+        let services = self.by_service.iter().filter(move |(key, _)| key.namespace == namespace);
+        services.flat_map(|(_, all)| all).filter_map(Weak::upgrade)
+    }
+
+    /// Forgets those that no rule holds any more.
+    pub(crate) fn prune(&mut self) {
+        self.by_service.retain(|_, all| {
+            all.retain(|upstream| upstream.strong_count() > 0);
+            !all.is_empty()
+        });
+    }
+}
+
+impl Upstream {
+    pub(crate) fn endpoints(&self) -> Arc<Endpoints> {
+        self.endpoints.load_full()
+    }
+
+    /// Counts a request as load, which wakes the Service and keeps it awake; `None` where it does not scale to zero, or
+    /// ignores such requests.
+    pub(crate) fn begin_load(&self, reporter: &Reporter, path: &str, user_agent: &str) -> Option<InFlight> {
+        self.endpoints
+            .load()
+            .activation
+            .as_ref()
+            .filter(|activation| !activation.ignores(path, user_agent))?;
+        Some(
+            self.gauge
+                .get_or_init(|| reporter.gauge(ObjectKey::new(&*self.port.namespace, &*self.port.name)))
+                .begin(),
+        )
+    }
+
+    /// What is known of the failures of endpoints that stay is kept.
+    pub(crate) fn set_endpoints(&self, mut endpoints: Endpoints) {
+        endpoints.inherit(&self.endpoints.load());
+        self.endpoints.store(Arc::new(endpoints));
+        self.changed.notify_waiters();
+    }
+
+    /// Ends at the first change of the endpoints after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> {
+        self.changed.notified()
+    }
+
+    /// The endpoint whose turn it is, or the one that the client belongs to. One that has just failed is chosen
+    /// only if all have.
+    pub(crate) fn pick(&self, endpoints: &Endpoints, preference: Preference) -> Option<Arc<Endpoint>> {
+        endpoints.pick(preference, || self.turn.fetch_add(1, Ordering::Relaxed)).cloned()
+    }
+
+    /// Under which connections to an endpoint are kept. Those made with other certificates have another.
+    pub(crate) fn pool_key(&self, endpoint: &Endpoint, certificates: &Certificates) -> PoolKey {
+        let certificates = if self.port.tls.is_some() { certificates.generation() } else { 0 };
+        PoolKey { upstream: self.id, endpoint: endpoint.id, certificates }
+    }
+
+    /// A connection to an endpoint for a client, with TLS where the port has it.
+    pub(crate) async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        client: IpAddr,
+        network: &Network,
+        certificates: &Certificates,
+    ) -> io::Result<BoxIo> {
+        let io = network.connect(&endpoint.host, endpoint.port, client).await?;
+        match &self.port.tls {
+            Some(tls) => self.tls.connect(io, tls, self.port.is_http2, certificates).await,
+            None => Ok(io),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Idle connections to endpoints. Each thread has a pool of its own, so that a request never wakes another thread.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+
+use crate::body::RequestBody;
+use crate::io::BoxIo;
+
+/// Connections are closed that were not used for this long to twice as long. Many servers close theirs after five
+/// seconds, and a request that is sent in that moment is lost unless it may be repeated.
+const IDLE: Duration = Duration::from_secs(2);
+/// Idle connections of one thread to one endpoint; further ones are closed.
+const IDLE_MAX: usize = 256;
+/// How often a silent endpoint of HTTP/2 is pinged while it owes answers: gRPC servers hang up on more.
+const PING_PERIOD: Duration = Duration::from_secs(300);
+
+/// Connections that can stand for each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct PoolKey {
+    pub(super) upstream: u64,
+    pub(super) endpoint: u64,
+    pub(super) certificates: u64,
+}
+
+/// A connection to an endpoint. It is closed when this is dropped and its answers have ended.
+#[derive(Debug)]
+pub(crate) enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Pool {
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The one that was used last is at the end.
+    idle: HashMap<PoolKey, Vec<Idle>>,
+    has_sweeper: bool,
+}
+
+#[derive(Debug)]
+struct Idle {
+    sender: Sender,
+    /// Not used since the last sweep.
+    is_stale: bool,
+}
+
+impl Pool {
+    /// A connection that can take a request now. One of HTTP/2 stays here for others.
+    pub(crate) fn take(&self, key: PoolKey) -> Option<Sender> {
+        let mut state = self.state.lock();
+        let idle = state.idle.get_mut(&key)?;
+        let index = idle.iter().rposition(|it| it.sender.is_ready())?;
+        if let Idle { sender: Sender::Http2(shared), is_stale } = &mut idle[index] {
+            *is_stale = false;
+            return Some(Sender::Http2(shared.clone()));
+        }
+        Some(idle.remove(index).sender)
+    }
+
+    /// Keeps a connection. One whose exchange was broken off never becomes ready again, and is swept.
+    pub(crate) fn put(self: &Arc<Self>, key: PoolKey, sender: Sender) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let mut state = self.state.lock();
+        let idle = state.idle.entry(key).or_default();
+        if idle.len() < IDLE_MAX {
+            idle.push(Idle { sender, is_stale: false });
+        }
+        if !std::mem::replace(&mut state.has_sweeper, true) {
+            runtime.spawn(sweep(Arc::downgrade(self)));
+        }
+    }
+}
+
+/// Runs for as long as the pool has connections.
+async fn sweep(pool: Weak<Pool>) {
+    loop {
+        tokio::time::sleep(IDLE).await;
+        let Some(pool) = pool.upgrade() else { return };
+        let mut state = pool.state.lock();
+        state.idle.retain(|_, idle| {
+            idle.retain_mut(|it| !std::mem::replace(&mut it.is_stale, true));
+            !idle.is_empty()
+        });
+        if state.idle.is_empty() {
+            *state = State::default();
+            return;
+        }
+    }
+}
+
+impl Sender {
+    /// Begins HTTP on a connection, whose task runs on this thread.
+    pub(crate) async fn handshake(io: BoxIo, is_http2: bool) -> io::Result<Self> {
+        let io = TokioIo::new(io);
+        if is_http2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.timer(TokioTimer::new()).keep_alive_interval(PING_PERIOD);
+            let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            Ok(Self::Http2(sender))
+        } else {
+            let (sender, connection) = http1::handshake(io).await.map_err(io::Error::other)?;
+            tokio::spawn(connection.with_upgrades());
+            Ok(Self::Http1(sender))
+        }
+    }
+
+    /// The error has the request if nothing of it was sent.
+    pub(crate) async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self {
+            Self::Http1(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_ready(),
+            Self::Http2(sender) => !sender.is_closed(),
+        }
+    }
+}
