@@ -282,7 +282,8 @@ impl Fabric {
     pub async fn dial_for(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
         let (from, to) =
             (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-        let stream = Stream::new(self.open(Speaker::Elsewhere(client), from, to).await?, from, to, None);
+        let (io, load) = self.open(Speaker::Elsewhere(client), from, to).await?;
+        let stream = Stream::new(io, from, to, None).with_load(load);
         stream.adopted().map_err(|error| Error::Unreachable { to, why: error.to_string() })
     }
 
