@@ -3,6 +3,7 @@
 mod aggregation;
 mod attacks;
 mod autoscaling;
+mod certificates;
 mod conformance;
 mod controllers;
 mod conversations;
@@ -10,6 +11,7 @@ mod exec;
 mod external;
 mod files;
 mod front;
+mod gateway_api;
 mod images;
 mod kubectl;
 mod kubelet;

@@ -18,6 +18,7 @@ mod connections;
 pub mod driver;
 pub mod events;
 mod failover;
+pub mod gateway_api;
 pub mod informer;
 pub mod leader;
 pub mod load;

@@ -1,5 +1,7 @@
 //! Copies of certificates for gateways: watches the objects that name some, the originals, and the copies.
 
+use std::collections::BTreeSet;
+
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
@@ -13,7 +15,11 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 use crate::ingress::{self, BY_SECRET};
 
+/// The certificates that the objects of the Gateway API name; `None` while that is not known.
+pub(crate) type WantedCertificates = tokio::sync::watch::Receiver<Option<BTreeSet<Reference>>>;
+
 pub(crate) struct Copies {
+    wanted: WantedCertificates,
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     secrets: Informer<Secret>,
@@ -21,11 +27,16 @@ pub(crate) struct Copies {
     namespaces: Informer<Namespace>,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Copies> {
+pub(crate) fn driver(
+    client: &kube::Client,
+    informers: &Informers,
+    wanted: WantedCertificates,
+) -> Driver<Copies> {
     let (ingresses, classes) = (ingress::informer(informers), informers.get::<IngressClass>());
     let (all_secrets, config_maps) = (informers.get::<Secret>(), informers.get::<ConfigMap>());
     let namespaces = informers.get::<Namespace>();
     let controller = Copies {
+        wanted,
         ingresses: ingresses.clone(),
         classes: classes.clone(),
         secrets: all_secrets.clone(),
@@ -57,12 +68,35 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Cop
         })
 }
 
+/// Queues what the Gateway API wants, and what it may no longer want, whenever that changes.
+pub(crate) async fn follow(
+    mut wanted: WantedCertificates,
+    secrets: Informer<Secret>,
+    queue: Queue<Reference>,
+) {
+    loop {
+        wanted.borrow_and_update().iter().flatten().for_each(|it| queue.add(it.clone()));
+        secrets
+            .list_in(NAMESPACE)
+            .iter()
+            .filter_map(|copy| copies::original(copy))
+            .for_each(|it| queue.add(it));
+        if wanted.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 fn reference(kind: ReferenceKind, ObjectKey { namespace, name }: ObjectKey) -> Reference {
     Reference { kind, namespace, name }
 }
 
 impl Copies {
-    fn is_wanted(&self, reference: &Reference) -> bool {
+    /// A copy stays until it is known what the Gateway API wants: a new leader must not take certificates away.
+    fn is_wanted(&self, reference: &Reference, has_copy: bool) -> bool {
+        if self.wanted.borrow().as_ref().map_or(has_copy, |wanted| wanted.contains(reference)) {
+            return true;
+        }
         let users =
             self.ingresses.by_index(BY_SECRET, &format!("{}/{}", reference.namespace, reference.name));
         reference.kind == ReferenceKind::Secret
@@ -79,8 +113,8 @@ impl Controller for Copies {
     }
 
     async fn snapshot(&self, reference: &Reference) -> Result<Option<Snapshot>, SnapshotError> {
-        let (is_wanted, copy) =
-            (self.is_wanted(reference), self.secrets.get(Some(NAMESPACE), &copies::name(reference)));
+        let copy = self.secrets.get(Some(NAMESPACE), &copies::name(reference));
+        let is_wanted = self.is_wanted(reference, copy.is_some());
         if !is_wanted && copy.is_none() {
             return Ok(None);
         }

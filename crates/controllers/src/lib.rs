@@ -18,8 +18,10 @@ mod endpointslicemirroring;
 mod ephemeralvolume;
 mod flowschema;
 mod garbagecollector;
+mod gatewayapi;
 mod horizontalpodautoscaler;
 mod ingress;
+mod issuer;
 mod job;
 mod loadbalancer;
 mod localpath;
@@ -49,6 +51,7 @@ use coracle_client::Informers;
 use coracle_client::driver::{Controller, Driver, Metrics};
 use coracle_plan::controllers::nodeipam::Range;
 use coracle_plan::controllers::nodelifecycle::Zones;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
@@ -57,8 +60,10 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use certificatecopies::WantedCertificates;
 pub use certificates::Signer;
 pub use coracle_plan::controllers::certificates::Signing;
+pub use issuer::AcmeConfig;
 pub use serviceaccounttoken::TokenSigner;
 
 /// What the controllers need to know about the cluster.
@@ -76,6 +81,8 @@ pub struct Config {
     pub signer: Option<Signer>,
     /// Signs the tokens of Secrets; `None` leaves those to others.
     pub token_signer: Option<TokenSigner>,
+    /// Where certificates for Ingresses and Gateways are ordered; `None` orders none.
+    pub acme: Option<AcmeConfig>,
 }
 
 impl fmt::Debug for Config {
@@ -154,7 +161,7 @@ impl Service {
     }
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Config { cluster_cidr, node_mask, load_balancer_range, root_ca_pem, signer, token_signer } =
+        let Config { cluster_cidr, node_mask, load_balancer_range, root_ca_pem, signer, token_signer, acme } =
             self.config;
         if node_mask < cluster_cidr.prefix_len() || node_mask > 32 {
             return Err(Error::NodeMask { cluster: cluster_cidr, mask: node_mask });
@@ -168,6 +175,8 @@ impl Service {
         let mut group = Group { tasks: JoinSet::new(), stop, handle: self.handle };
         let (client, informers) = (&self.client, &self.informers);
         group.start(namespace::driver(client, informers));
+        let issuers =
+            issuer::run(client.clone(), informers.clone(), (signer.clone(), root_ca_pem.clone()), acme);
         let ca_pem: Arc<str> = root_ca_pem.into();
         group.start(serviceaccount::driver(client, informers, Arc::clone(&ca_pem)));
         if let Some(signer) = token_signer {
@@ -199,7 +208,8 @@ impl Service {
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.start(ingress::class_driver(client, informers));
-        group.start_with_first_route(client.clone(), informers.clone());
+        let wanted = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
+        group.start_with_first_route(client.clone(), informers.clone(), wanted);
         group.tasks.spawn(garbagecollector::run(self.client.clone(), informers.get(), group.stop.clone()));
         group.join().await
     }
@@ -217,8 +227,27 @@ impl Group {
         self.tasks.spawn(driver.run(self.stop.clone()));
     }
 
+    /// Starts the controllers of the Gateway API, and then `issuers`, when a node runs a gateway.
+    fn start_with_first_gateway(
+        &mut self,
+        client: kube::Client,
+        informers: Informers,
+        issuers: impl Future<Output = ()> + Send + 'static,
+    ) -> WantedCertificates {
+        let ((wanted, receiver), installed) = (tokio::sync::watch::channel(None), CancellationToken::new());
+        self.spawn(installed.clone().cancelled_owned().then(|()| issuers));
+        let (handle, stop) = (self.handle.clone(), self.stop.clone());
+        self.spawn(gatewayapi::Stages { client, informers, wanted, installed, handle, stop }.run());
+        receiver
+    }
+
     /// Starts the controllers of routes when there is one, or when copies of certificates may be left of one.
-    fn start_with_first_route(&mut self, client: kube::Client, informers: Informers) {
+    fn start_with_first_route(
+        &mut self,
+        client: kube::Client,
+        informers: Informers,
+        mut wanted: WantedCertificates,
+    ) {
         let mut group = Group { tasks: JoinSet::new(), stop: self.stop.clone(), handle: self.handle.clone() };
         self.tasks.spawn(async move {
             let mut ingresses = informers.get::<Ingress>().subscribe();
@@ -228,17 +257,26 @@ impl Group {
             tokio::select! {
                 Some(_) = ingresses.next() => {}
                 Some(_) = namespaces.next() => {}
+                Ok(_) = wanted.wait_for(|wanted| wanted.iter().flatten().next().is_some()) => {}
                 () = group.stop.cancelled() => return,
             }
             drop((ingresses, namespaces));
             group.start(ingress::driver(&client, &informers));
-            group.start(certificatecopies::driver(&client, &informers));
+            let copies = certificatecopies::driver(&client, &informers, wanted.clone());
+            group.spawn(certificatecopies::follow(wanted, informers.get(), copies.queue()));
+            group.start(copies);
             if let Err(Error::Died(error)) = group.join().await
                 && let Ok(panic) = error.try_into_panic()
             {
                 std::panic::resume_unwind(panic);
             }
         });
+    }
+
+    /// Runs a controller that is no [`Driver`], and drops it wherever it is when all stop.
+    fn spawn(&mut self, controller: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.stop.clone().run_until_cancelled_owned(controller);
+        self.tasks.spawn(async { _ = stopped.await });
     }
 
     async fn join(mut self) -> Result<(), Error> {

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
-use crate::cli::{RegistryArgs, SecurityArgs};
+use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
 use crate::datadir::{DataDir, make_private};
 use crate::images::{open_images, puller, pulls};
 use crate::joining::NodeIdentity;
@@ -57,6 +57,8 @@ pub struct ClusterConfig {
     pub registry: RegistryArgs,
     /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
     pub load_balancer_range: Option<Ipv4Net>,
+    /// Where certificates for routes come from.
+    pub acme: AcmeArgs,
     /// What pods may do on its nodes.
     pub node: Settings,
     /// How their gateways serve.
@@ -77,6 +79,7 @@ impl Default for ClusterConfig {
             security: SecurityArgs::default(),
             registry: RegistryArgs::default(),
             load_balancer_range: None,
+            acme: AcmeArgs::default(),
             node: Settings::default(),
             gateway: coracle_gateway::Settings::default(),
         }
@@ -294,6 +297,7 @@ async fn start_servers(config: &ClusterConfig, dir: &DataDir, progress: Progress
         quota_bytes: 0,
         security: config.security.clone(),
         load_balancer_range: config.load_balancer_range,
+        acme: config.acme.clone(),
         // A port is one master's; the API server's own serves images everywhere.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),

@@ -20,7 +20,7 @@ use ipnet::Ipv4Net;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{RegistryArgs, SecurityArgs};
+use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
 use crate::masters::{Admission, Masters, Membership, claim_fabric_ip};
@@ -68,6 +68,8 @@ pub struct ServerConfig {
     pub registry: RegistryArgs,
     /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
     pub load_balancer_range: Option<Ipv4Net>,
+    /// Where certificates for routes come from.
+    pub acme: AcmeArgs,
 }
 
 impl ServerConfig {
@@ -105,6 +107,7 @@ impl Server {
     /// # Errors
     /// Names the part that did not start, and why.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
+        let acme = config.acme.config()?;
         let dir = config.dir.clone();
         let persistent = (!config.ephemeral).then_some(dir.as_path());
         let shares_store = config.datastore.is_some();
@@ -199,6 +202,7 @@ impl Server {
                 &own_identity(persistent)?,
                 token_signer,
                 config.load_balancer_range,
+                acme,
                 controllers,
             );
         }
@@ -296,6 +300,7 @@ impl Server {
         identity: &str,
         token_signer: TokenSigner,
         load_balancer_range: Option<Ipv4Net>,
+        acme: Option<coracle_controllers::AcmeConfig>,
         shown_in: coracle_controllers::Handle,
     ) {
         let informers = self.informers.clone();
@@ -305,6 +310,7 @@ impl Server {
             signer: Some(Arc::new(move |request, signing| sign(&pki, request, signing))),
             token_signer: Some(token_signer),
             load_balancer_range,
+            acme,
             ..controllers_config(self.pki.ca_pem())
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
@@ -373,6 +379,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
         root_ca_pem: root_ca_pem.to_owned(),
         signer: None,
         token_signer: None,
+        acme: None,
     }
 }
 

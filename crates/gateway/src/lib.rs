@@ -15,11 +15,12 @@
 //! | which rule a request has, and its filters | `routing` |
 //! | endpoints and connections to them | `upstream` |
 //! | metrics, access log, spans | `telemetry` |
-//! | what all need | `body`, `certificates`, `io`, `network`, `refusal`, `settings` |
+//! | what all need | `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod body;
 mod certificates;
+mod challenges;
 mod io;
 mod network;
 mod proxy;

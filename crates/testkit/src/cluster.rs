@@ -86,6 +86,13 @@ impl Builder {
         self
     }
 
+    /// Says where certificates for routes come from, as the flags of `coracle up` do.
+    #[must_use]
+    pub fn acme(mut self, change: impl FnOnce(&mut coracle::cli::AcmeArgs)) -> Self {
+        change(&mut self.config.acme);
+        self
+    }
+
     /// Keeps state in `dir`, durably, instead of in a temporary directory and memory.
     #[must_use]
     pub fn data_dir(mut self, dir: &Path) -> Self {

@@ -1,6 +1,7 @@
 //! The command line. Its words are stable: scripts rely on them. What a command takes is in the file of its name or
 //! kind; what it does is in [`crate::commands`].
 
+mod acme;
 mod certs;
 mod gateway;
 mod image;
@@ -19,6 +20,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::logs::Format;
+pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
 pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};

@@ -29,6 +29,9 @@ pub struct ControllerManagerAlone {
     /// What the controllers hand out.
     #[command(flatten)]
     pub controllers: super::ControllerArgs,
+    /// Where certificates for routes come from.
+    #[command(flatten)]
+    pub acme: super::AcmeArgs,
 }
 
 /// `coracle proxy`.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use ipnet::Ipv4Net;
 
-use super::{DataDirArg, SecurityArgs};
+use super::{AcmeArgs, DataDirArg, SecurityArgs};
 use crate::etcd::EtcdListen;
 
 /// `coracle server` and `coracle apiserver`.
@@ -55,6 +55,9 @@ pub struct Server {
     /// What the controllers hand out.
     #[command(flatten)]
     pub controllers: ControllerArgs,
+    /// Where certificates for routes come from.
+    #[command(flatten)]
+    pub acme: AcmeArgs,
 }
 
 /// What the controllers hand out.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
+use super::{AcmeArgs, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
 
 /// `coracle up`.
 #[derive(Debug, Args)]
@@ -47,6 +47,9 @@ pub struct Up {
     /// What the controllers hand out.
     #[command(flatten)]
     pub controllers: ControllerArgs,
+    /// Where certificates for routes come from.
+    #[command(flatten)]
+    pub acme: AcmeArgs,
     /// What pods may do here.
     #[command(flatten)]
     pub node: NodeArgs,

@@ -15,10 +15,12 @@ use crate::server::{agent, controllers_config, secret_tokens};
 use crate::tasks::{Tasks, stop_deadline};
 
 pub(super) async fn controller_manager(arguments: ControllerManagerAlone) -> Result<()> {
-    let ControllerManagerAlone { remote, service_account_private_key_file: key, controllers } = arguments;
+    let ControllerManagerAlone { remote, service_account_private_key_file: key, controllers, acme } =
+        arguments;
     let client = coracle_client::remote(&remote.kubeconfig, &agent("controller-manager")).await?;
     let mut config = controllers_config(&authority(&remote)?);
     config.load_balancer_range = controllers.load_balancer_range;
+    config.acme = acme.config()?;
     if let Some(key) = key {
         let pem = std::fs::read_to_string(&key).with_context(|| key.display().to_string())?;
         let signer = Signer::new(&pem, LEGACY_ISSUER).context("the key of ServiceAccount tokens")?;

@@ -35,6 +35,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
         security: arguments.security,
         registry: arguments.registry,
         load_balancer_range: arguments.controllers.load_balancer_range,
+        acme: arguments.acme,
     };
     let mut stop = std::pin::pin!(told_to_stop());
     let mut server = tokio::select! {

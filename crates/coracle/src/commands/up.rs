@@ -43,6 +43,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         security: arguments.security,
         registry: arguments.registry,
         load_balancer_range: arguments.controllers.load_balancer_range,
+        acme: arguments.acme,
         node: arguments.node.settings(),
         gateway: arguments.node.gateway.settings(),
     };

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::certificates::Certificates;
+use crate::challenges::Challenges;
 use crate::io::Observer;
 use crate::network::Network;
 use crate::routing::Router;
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) network: Network,
     pub(crate) certificates: Certificates,
+    pub(crate) challenges: Challenges,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) reporter: Reporter,
     pub(crate) open_ports: ArcSwap<OpenPorts>,

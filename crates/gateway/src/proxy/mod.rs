@@ -50,6 +50,9 @@ async fn serve(
     let connection = Arc::clone(&exchange.connection);
     headers::check_framing(&head, &connection)?;
     let target = Target::take(&mut head)?;
+    if let Some(answer) = connection.shared.challenges.http_answer(target.host(), head.uri.path()) {
+        return Ok(Response::new(Content::Own(answer)));
+    }
     let router = connection.port.router.load_full();
     let listener = listener(&router, &connection, target.host())?;
     let route = router.route(listener, target.host(), &head);

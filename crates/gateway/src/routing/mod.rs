@@ -87,8 +87,7 @@ pub(crate) fn compile(
         }
         let ingresses = Arc::new(ingresses);
         for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
-            let router =
-                routers.entry((None, port)).or_insert_with(|| Router { has_tls, ..Router::default() });
+            let router = routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
             router.ingresses = (router.has_tls == has_tls).then(|| Arc::clone(&ingresses));
         }
     }
@@ -136,6 +135,11 @@ impl Compiler<'_> {
 }
 
 impl Router {
+    /// One without routes.
+    pub(crate) fn empty(has_tls: bool) -> Self {
+        Self { has_tls, ..Self::default() }
+    }
+
     /// The most specific listener for a host or a server name, in lower case and without a port.
     pub(crate) fn listener(&self, host: &str) -> Option<&Listener> {
         patterns(host).find_map(|pattern| self.listeners.get(pattern))

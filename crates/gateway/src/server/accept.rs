@@ -75,6 +75,7 @@ impl Acceptor {
                 http::serve(io, connection, self.stop.child_token()).await
             }
             Ok((connection, Handshake::Stream(io, rule))) => Box::pin(relay(io, &connection, &rule)).await,
+            Ok((_, Handshake::Challenge)) => {}
             Err(error) => debug!(%peer, %error, "a connection to the gateway did not begin"),
         }
     }

@@ -32,6 +32,8 @@ const SELF_SIGNED_NAME: &str = "gateway.coracle.invalid";
 pub(super) enum Handshake {
     Http(BoxIo),
     Stream(BoxIo, Arc<Rule>),
+    /// Nothing: the handshake was the answer to TLS-ALPN-01.
+    Challenge,
 }
 
 /// What handshakes share; made by the first.
@@ -46,6 +48,10 @@ impl Terminator {
     pub(super) async fn accept(&self, mut io: BoxIo, connection: &mut Connection) -> io::Result<Handshake> {
         let (hello, raw) = read_hello(&mut io).await?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+        if let Some(config) = connection.shared.challenges.tls_answer(&hello.client_hello(), &server_name) {
+            StartHandshake::from_parts(hello, io).into_stream(Arc::new(config)).await?.shutdown().await?;
+            return Ok(Handshake::Challenge);
+        }
         let router = connection.port.router.load_full();
         let listener = router.listener(&server_name);
         let stream = listener.filter(|it| it.is_stream).and_then(|it| it.stream_rule(&server_name)).cloned();

@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use coracle_client::events::{Recorder, Type};
+use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::load::Reporter;
 use coracle_client::{Change, Informer, Informers, Object, Subscription};
+use coracle_plan::gateway::api::{Purpose, Translation};
 use coracle_plan::gateway::nodes::OpenPorts;
-use coracle_plan::gateway::table::{Protocol, Table};
-use coracle_plan::gateway::{NAMESPACE, ingress};
-use k8s_openapi::api::core::v1::{ObjectReference, Secret};
+use coracle_plan::gateway::table::{Listener, Protocol};
+use coracle_plan::gateway::{INGRESS_PORTS, NAMESPACE, copies, ingress};
+use futures::stream::{BoxStream, StreamExt as _};
+use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -25,8 +28,9 @@ use tracing::warn;
 use self::services::Services;
 use crate::Clients;
 use crate::certificates::Certificates;
+use crate::challenges::Challenges;
 use crate::proxy::Shared;
-use crate::routing::{self, Regexes};
+use crate::routing::{self, Regexes, Router};
 use crate::server::Server;
 use crate::settings::Config;
 use crate::telemetry::Telemetry;
@@ -57,13 +61,14 @@ pub(crate) async fn run(
         settings: config.settings.clone(),
         network: config.network.clone(),
         certificates: Certificates::default(),
+        challenges: Challenges::default(),
         telemetry,
         reporter: Reporter::new(clients.client.clone(), COMPONENT, &config.node_name),
         open_ports: ArcSwap::default(),
     });
     let mut server = Server::new(Arc::clone(&shared), config.node_ip);
     let follow = async {
-        first_route(&clients.informers).await?;
+        first_route(&clients).await?;
         Sync::new(&config, &clients, shared, ports).await.run(&mut server).await
     };
     tokio::select! {
@@ -75,8 +80,12 @@ pub(crate) async fn run(
 }
 
 /// Waits until there is anything to serve; nothing else is watched before.
-async fn first_route(informers: &Informers) -> Option<()> {
-    informers.get::<Ingress>().subscribe().next().await.map(drop)
+async fn first_route(clients: &Clients) -> Option<()> {
+    let mut ingresses = clients.informers.get::<Ingress>().subscribe();
+    tokio::select! {
+        ingress = ingresses.next() => ingress.map(drop),
+        () = gateway_api::used(&clients.client, &clients.informers) => Some(()),
+    }
 }
 
 /// The loop's state.
@@ -88,7 +97,10 @@ struct Sync {
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     services: Services,
-    /// The copies of certificates, from when a table names one: their namespace is made for the first.
+    /// From when there is a Gateway of ours.
+    gateway_api: Option<GatewayApi>,
+    gateway_api_changes: BoxStream<'static, GatewayApi>,
+    /// Copies of certificates, and challenges, from when their namespace may be read: it is made for the first.
     secrets: Option<Subscription<Secret>>,
     regexes: Regexes,
     ports: watch::Sender<Option<OpenPorts>>,
@@ -113,6 +125,8 @@ impl Sync {
         Self {
             node_name: config.node_name.clone(),
             recorder: Recorder::new(clients.client.clone(), COMPONENT, &config.node_name),
+            gateway_api: None,
+            gateway_api_changes: gateway_api::follow(clients.client.clone(), informers.clone()),
             informers,
             shared,
             ingresses,
@@ -128,6 +142,7 @@ impl Sync {
     /// Returns when an informer has ended.
     async fn run(mut self, server: &mut Server) -> Option<()> {
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
+        let mut namespace = self.informers.get::<Namespace>().only(copies::is_readable).subscribe();
         let (mut is_stale, mut next_build) = (true, Instant::now());
         let (mut next_open, mut open_pause) = (Instant::now(), PORT_RETRY_MIN);
         loop {
@@ -135,10 +150,11 @@ impl Sync {
                 change = ingresses.next() => is_stale |= changes_routes(&change?),
                 change = classes.next() => is_stale |= change.map(|_| true)?,
                 changes_table = self.services.next() => is_stale |= changes_table?,
-                change = next_of(&mut self.secrets) => match change? {
-                    Change::Deleted(secret) => self.shared.certificates.remove(&secret),
-                    Change::Added(secret) | Change::Updated { new: secret, .. } => self.shared.certificates.insert(secret),
-                },
+                api = self.gateway_api_changes.next() => (self.gateway_api, is_stale) = (Some(api?), true),
+                change = namespace.next(), if self.secrets.is_none() => {
+                    self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
+                }
+                change = next_of(&mut self.secrets) => is_stale |= self.take_secret(change?),
                 () = sleep_until(next_build), if is_stale => {
                     // The table is made of the stores, which have all these.
                     while ingresses.try_next().is_some() {}
@@ -156,16 +172,48 @@ impl Sync {
         }
     }
 
+    /// Says whether the change can bear on the table: listeners need their certificates, and challenges their ports.
+    fn take_secret(&self, change: Change<Secret>) -> bool {
+        let Shared { certificates, challenges, .. } = &*self.shared;
+        let had_challenges = !challenges.is_empty();
+        match change {
+            Change::Deleted(secret) => {
+                challenges.remove(&secret);
+                certificates.remove(&secret);
+            }
+            Change::Added(secret) | Change::Updated { new: secret, .. } => {
+                challenges.insert(&secret);
+                certificates.insert(secret);
+            }
+        }
+        self.gateway_api.is_some() || had_challenges == challenges.is_empty()
+    }
+
+    fn listeners(&self) -> Vec<Listener> {
+        let (Some(api), certificates) = (&self.gateway_api, &self.shared.certificates) else {
+            return Vec::new();
+        };
+        let objects = api.objects();
+        let translation = Translation::new(&objects, api, &|reference, purpose| match purpose {
+            Purpose::Identity => Some(certificates.key(reference).is_some()),
+            Purpose::Authority => Some(!certificates.authorities(std::slice::from_ref(reference)).is_empty()),
+        });
+        translation.listeners()
+    }
+
     fn build(&mut self, server: &mut Server) {
-        let table = ingress::table(&self.ingresses.list(), &self.classes.list(), &|namespace, name| {
+        let mut table = ingress::table(&self.ingresses.list(), &self.classes.list(), &|namespace, name| {
             self.services.get(namespace, name)
         });
-        if self.secrets.is_none() && names_certificates(&table) {
-            self.secrets = Some(self.informers.get_in::<Secret>(NAMESPACE).subscribe());
+        table.listeners = self.listeners();
+        let mut routers =
+            routing::compile(&table, &mut self.regexes, &mut |port| self.services.upstream(port));
+        if !self.shared.challenges.is_empty() {
+            for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
+                routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
+            }
         }
-        server.set_routers(routing::compile(&table, &mut self.regexes, &mut |port| {
-            self.services.upstream(port)
-        }));
+        server.set_routers(routers);
         self.services.prune();
         let of_listeners = table.listeners.iter().flat_map(|listener| match &listener.protocol {
             Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
@@ -205,11 +253,6 @@ fn changes_routes(change: &Change<Ingress>) -> bool {
         }
         Change::Added(_) | Change::Deleted(_) => true,
     }
-}
-
-/// Listeners may name them in several places, and are few.
-fn names_certificates(table: &Table) -> bool {
-    !table.ingress_certificates.is_empty() || !table.listeners.is_empty()
 }
 
 async fn next_of<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Change<K>> {

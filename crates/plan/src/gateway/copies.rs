@@ -66,7 +66,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
 
 /// Adds the writes that make [`NAMESPACE`] and let gateways read its Secrets, unless that is done.
 pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
-    if namespace.is_some_and(|it| object::annotation(&it.metadata, IS_READABLE).is_some()) {
+    if namespace.is_some_and(is_readable) {
         return;
     }
     let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]});
@@ -76,6 +76,12 @@ pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
     plan.write(apply::<Role>(Some(NAMESPACE), json!({"rules": [rule]})));
     plan.write(apply::<RoleBinding>(Some(NAMESPACE), json!({"roleRef": role, "subjects": [subject]})));
     plan.write(apply::<Namespace>(None, json!({"metadata": {"annotations": {IS_READABLE: "true"}}})));
+}
+
+/// Whether this is [`NAMESPACE`], and gateways have the right to read its Secrets.
+pub fn is_readable(namespace: &Namespace) -> bool {
+    object::name(&namespace.metadata) == NAMESPACE
+        && object::annotation(&namespace.metadata, IS_READABLE).is_some()
 }
 
 /// The name of a copy in [`NAMESPACE`]: a digest, since the original's may be as long as a name can be.
@@ -137,7 +143,7 @@ mod tests {
             Reference { kind: ReferenceKind::Secret, namespace: "shop".into(), name: "tls".into() };
         let made = Arc::new(copy(&reference, &material("a")));
         assert_eq!(original(&made).as_ref(), Some(&reference));
-        let readable = json!({"metadata": {"annotations": {IS_READABLE: "true"}}});
+        let readable = json!({"metadata": {"name": NAMESPACE, "annotations": {IS_READABLE: "true"}}});
         let namespace: Option<Arc<Namespace>> = Some(Arc::new(serde_json::from_value(readable).unwrap()));
         for (is_wanted, original, has_copy, verbs) in [
             (true, Some("a"), false, &["create"][..]),

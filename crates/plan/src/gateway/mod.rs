@@ -1,8 +1,11 @@
 //! The HTTP front door: from Ingresses and the objects of the Gateway API to the table that each node's gateway
 //! routes by. Controllers make the objects' statuses with the same functions, so the two cannot disagree.
 
+pub mod api;
+pub mod challenges;
 pub mod copies;
 pub mod ingress;
+pub mod issuance;
 pub mod nodes;
 pub mod table;
 

@@ -87,7 +87,7 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
         "list watch | core | namespaces pods\nlist watch | networking.k8s.io | networkpolicies",
     ),
     // What a gateway routes by. Of Secrets it reads only the copies in its own namespace.
-    ("system:coracle:gateway", None, "list watch | networking.k8s.io | ingressclasses ingresses"),
+    ("system:coracle:gateway", None, GATEWAY),
     // The proxy of a worker acts as itself, not as the node, which may not read of others.
     ("system:coracle:node-proxy", None, "impersonate | core | users | system:kube-proxy"),
     (
@@ -97,6 +97,10 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ),
 ];
 
+const GATEWAY: &str = "\
+    list watch | networking.k8s.io | ingressclasses ingresses
+    list watch | gateway.networking.k8s.io | backendtlspolicies gatewayclasses gateways listenersets referencegrants
+    list watch | gateway.networking.k8s.io | grpcroutes httproutes tlsroutes";
 const DISCOVERY: &str =
     "get | /api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/";
 const BASIC_USER: &str = "\
@@ -260,6 +264,8 @@ const CORACLE_CONTROLLERS: &str = "\
     create | discovery.k8s.io | endpointslices
     create | storage.k8s.io | storageclasses
     create | apiregistration.k8s.io | apiservices
+    create | apiextensions.k8s.io | customresourcedefinitions
+    create | gateway.networking.k8s.io | gatewayclasses
     create escalate | rbac.authorization.k8s.io | clusterroles
     approve sign | certificates.k8s.io | signers";
 

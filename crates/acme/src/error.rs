@@ -1,0 +1,42 @@
+//! Why no certificate came.
+
+use std::time::Duration;
+
+/// What ended an exchange with an authority, or with who answers its challenges.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No answer came.
+    #[error("cannot reach {url}")]
+    Unreachable {
+        /// What was asked.
+        url: String,
+        /// Why.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// The answer was a refusal (RFC 8555, section 6.7).
+    #[error("{kind}: {detail}")]
+    Refused {
+        /// The last part of the problem's type, such as `rateLimited`; or else the status code.
+        kind: String,
+        /// The server's explanation.
+        detail: String,
+        /// How long it wants to be left alone.
+        retry_after: Option<Duration>,
+    },
+    /// The answer was not what the protocol prescribes.
+    #[error("the authority's answer is not understood: {0}")]
+    Protocol(String),
+    /// The authority did not come to a decision.
+    #[error("the authority has not decided in time")]
+    Timeout,
+    /// A key cannot be read or made.
+    #[error("the account's key is unusable")]
+    Key,
+    /// A certificate or a request for one cannot be made.
+    #[error("cannot make a request for these names")]
+    Certificate(#[from] rcgen::Error),
+    /// There is no authority to verify servers with.
+    #[error("cannot set up TLS")]
+    Tls(#[from] coracle_pki::Error),
+}

@@ -1,0 +1,187 @@
+//! The informers that a translation of the Gateway API reads, for controllers and gateways alike. Only Gateways and
+//! their classes are watched until there is a Gateway of ours, so a cluster without one pays next to nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_plan::gateway::api::Lookup;
+use coracle_plan::gateway::api::objects::{
+    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, Objects,
+    ReferenceGrant, TlsRoute,
+};
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, StreamExt as _, select_all};
+use k8s_openapi::api::core::v1::{Namespace, Service};
+
+use crate::driver::{Controller, Driver};
+use crate::informer::{Change, Informer, Informers, Object};
+
+/// How long a kind's first list is waited for before the server is asked whether it has the kind at all.
+const SYNC_PATIENCE: Duration = Duration::from_secs(1);
+/// Informers whose changes are yielded as one: more than there are.
+const CHANGES_AT_ONCE: usize = 32;
+
+/// Every object that a translation reads, certificates aside. Cheap to clone.
+#[derive(Clone)]
+pub struct GatewayApi {
+    classes: Informer<GatewayClass>,
+    gateways: Informer<Gateway>,
+    listener_sets: Informer<ListenerSet>,
+    http_routes: Informer<HttpRoute>,
+    grpc_routes: Informer<GrpcRoute>,
+    tls_routes: Informer<TlsRoute>,
+    grants: Informer<ReferenceGrant>,
+    policies: Informer<BackendTlsPolicy>,
+    services: Informer<Service>,
+    namespaces: Informer<Namespace>,
+}
+
+/// Whether there is a Gateway of one of our classes, once that is known.
+pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
+    let gateways = informers.get::<Gateway>();
+    synced_or_absent(client, &gateways).await;
+    if gateways.is_empty() {
+        return false;
+    }
+    let classes = informers.get::<GatewayClass>();
+    synced_or_absent(client, &classes).await;
+    let objects = Objects { classes: classes.list(), gateways: gateways.list(), ..Objects::default() };
+    objects.our_gateways().next().is_some()
+}
+
+/// Waits until [`is_used`]; for ever once the informers have been shut down.
+pub async fn used(client: &kube::Client, informers: &Informers) {
+    let mut gateways = changes(&informers.get::<Gateway>(), |_| true);
+    if gateways.next().await.is_some() {
+        let mut both = select_all([gateways, changes(&informers.get::<GatewayClass>(), |_| true)]);
+        while both.next().await.is_some() {
+            if is_used(client, informers).await {
+                return;
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+/// Once [`used`], yields the informers at once, and again with their [`GatewayApi::changes`].
+#[must_use]
+pub fn follow(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
+    let started = async move {
+        used(&client, &informers).await;
+        GatewayApi::start(&client, &informers).await
+    };
+    futures::stream::once(started).flat_map(|api| api.changes().map(move |()| api.clone())).boxed()
+}
+
+impl GatewayApi {
+    /// Starts the informers, and waits for their first lists.
+    pub fn start<'a>(client: &'a kube::Client, informers: &Informers) -> BoxFuture<'a, Self> {
+        let api = Self {
+            classes: informers.get(),
+            gateways: informers.get(),
+            listener_sets: informers.get(),
+            http_routes: informers.get(),
+            grpc_routes: informers.get(),
+            tls_routes: informers.get(),
+            grants: informers.get(),
+            policies: informers.get(),
+            services: informers.get(),
+            namespaces: informers.get(),
+        };
+        Box::pin(async move {
+            tokio::join!(
+                synced_or_absent(client, &api.listener_sets),
+                synced_or_absent(client, &api.http_routes),
+                synced_or_absent(client, &api.grpc_routes),
+                synced_or_absent(client, &api.tls_routes),
+                synced_or_absent(client, &api.grants),
+                synced_or_absent(client, &api.policies),
+                api.services.synced(),
+                api.namespaces.synced(),
+            );
+            api
+        })
+    }
+
+    /// The objects as they are now.
+    #[must_use]
+    pub fn objects(&self) -> Objects {
+        Objects {
+            classes: self.classes.list(),
+            gateways: self.gateways.list(),
+            listener_sets: self.listener_sets.list(),
+            http_routes: self.http_routes.list(),
+            grpc_routes: self.grpc_routes.list(),
+            tls_routes: self.tls_routes.list(),
+            grants: self.grants.list(),
+            policies: self.policies.list(),
+        }
+    }
+
+    /// Yields at once, and whenever a translation may come out differently; once for many changes that wait.
+    #[must_use]
+    pub fn changes(&self) -> BoxStream<'static, ()> {
+        let all = select_all([
+            changes(&self.classes, |_| true),
+            changes(&self.gateways, |_| true),
+            changes(&self.listener_sets, |_| true),
+            changes(&self.http_routes, |_| true),
+            changes(&self.grpc_routes, |_| true),
+            changes(&self.tls_routes, |_| true),
+            changes(&self.grants, |_| true),
+            changes(&self.policies, |_| true),
+            changes(&self.namespaces, |_| true),
+            changes(
+                &self.services,
+                |change| !matches!(change, Change::Updated { old, new } if old.spec == new.spec),
+            ),
+        ]);
+        all.ready_chunks(CHANGES_AT_ONCE).map(drop).boxed()
+    }
+
+    /// Has the driver wait for its writes of statuses to show here.
+    #[must_use]
+    pub fn witness<C: Controller>(&self, driver: Driver<C>) -> Driver<C> {
+        fn reads<C: Controller, K: Object>(driver: Driver<C>, informer: &Informer<K>) -> Driver<C> {
+            if informer.has_synced() { driver.reads(informer) } else { driver }
+        }
+        let driver = reads(reads(reads(driver, &self.gateways), &self.listener_sets), &self.policies);
+        reads(reads(reads(driver, &self.http_routes), &self.grpc_routes), &self.tls_routes)
+    }
+}
+
+impl Lookup for GatewayApi {
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+        self.services.get(Some(namespace), name)
+    }
+
+    fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
+        self.namespaces.get(None, name)
+    }
+}
+
+/// Yields once for all changes of an informer that wait, if one of them is relevant.
+pub fn changes<K: Object>(
+    informer: &Informer<K>,
+    is_relevant: fn(&Change<K>) -> bool,
+) -> BoxStream<'static, ()> {
+    let next = move |mut subscription: crate::Subscription<K>| async move {
+        while !is_relevant(&subscription.next().await?) {}
+        while subscription.try_next().is_some() {}
+        Some(((), subscription))
+    };
+    futures::stream::unfold(informer.subscribe(), next).boxed()
+}
+
+/// A user's own definitions may lack a kind, whose informer then never syncs. Only the server's word counts for
+/// that: to take a slow list of policies for an empty one would send plain text where TLS is asked for.
+async fn synced_or_absent<K: Object>(client: &kube::Client, informer: &Informer<K>) {
+    let resource = informer.resource();
+    while tokio::time::timeout(SYNC_PATIENCE, informer.synced()).await.is_err() {
+        match client.list_api_group_resources(&format!("{GROUP}/{}", resource.version)).await {
+            Ok(served) if served.resources.iter().all(|it| it.name != resource.plural) => return,
+            Err(kube::Error::Api(status)) if status.code == 404 => return,
+            _ => {}
+        }
+    }
+}

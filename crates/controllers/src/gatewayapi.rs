@@ -1,0 +1,222 @@
+//! The Gateway API, in three stages, each of which costs nothing before its time: its definitions and our class are
+//! installed when a node runs a gateway; then classes get their status; all else is watched once a Gateway is ours.
+//!
+//! Installing happens once in a term of leadership, so a user can delete our definitions to put others in their place.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use coracle_client::driver::{BACKOFF_MAX, Controller, Driver, Executor, SnapshotError};
+use coracle_client::events::Recorder;
+use coracle_client::gateway_api::{self, GatewayApi, changes};
+use coracle_client::{Change, Informer, Informers, ObjectKey, api_message};
+use coracle_pki::{Credential, tls};
+use coracle_plan::action::{Action, Plan};
+use coracle_plan::gateway::api::objects::{GatewayClass, Objects};
+use coracle_plan::gateway::api::status::{self, StatusPatch};
+use coracle_plan::gateway::api::{Purpose, Translation, definitions};
+use coracle_plan::gateway::copies::{self, AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
+use coracle_plan::gateway::nodes::{GatewayNode, PORTS};
+use coracle_plan::gateway::table::Reference;
+use coracle_plan::gateway::{CLASS, NAMESPACE};
+use coracle_plan::object::annotation;
+use futures::stream::{StreamExt as _, select_all};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Secret};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::Api;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The pause after a first failure to install; it doubles up to [`BACKOFF_MAX`].
+const INSTALL_RETRY_MIN: Duration = Duration::from_millis(100);
+
+/// What the stages share.
+pub(crate) struct Stages {
+    pub(crate) client: kube::Client,
+    pub(crate) informers: Informers,
+    /// The certificates that the objects need; `None` while that is not known.
+    pub(crate) wanted: watch::Sender<Option<BTreeSet<Reference>>>,
+    /// Cancelled once there is a gateway, and installing has been tried. Watching the kinds earlier would only fail.
+    pub(crate) installed: CancellationToken,
+    pub(crate) handle: crate::Handle,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Stages {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self) {
+        let watched = async {
+            self.installed.cancelled().await;
+            tokio::join!(self.run_classes(), self.run_statuses());
+        };
+        tokio::join!(self.install_with_first_gateway(), watched);
+    }
+
+    async fn install_with_first_gateway(&self) {
+        let nodes = self.informers.get::<Node>();
+        nodes.synced().await;
+        let gateways = nodes.only(|node| annotation(&node.metadata, PORTS).is_some());
+        if gateways.is_empty() {
+            self.wanted.send_replace(Some(BTreeSet::new()));
+            gateways.subscribe().next().await;
+        }
+        let mut pause = INSTALL_RETRY_MIN;
+        loop {
+            let outcome = self.install().await;
+            self.installed.cancel();
+            let Err(error) = outcome else { return };
+            // The first tries may come before a new definition is served.
+            if pause > Duration::from_secs(1) {
+                tracing::warn!(%error, "the Gateway API is not installed, trying again");
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    async fn install(&self) -> Result<(), String> {
+        let api = Api::<CustomResourceDefinition>::all(self.client.clone());
+        let mut existing = Vec::new();
+        for name in definitions::names() {
+            let definition = api.get_metadata_opt(&name).await.map_err(|error| api_message(&error))?;
+            existing.extend(definition.map(|it| it.metadata));
+        }
+        let executor =
+            Executor::new(self.client.clone(), Recorder::new(self.client.clone(), "gateway-controller", ""));
+        let apply =
+            async |actions| executor.apply(actions).await.failure.map_or(Ok(()), |it| Err(it.message()));
+        apply(definitions::plan(&existing).actions).await?;
+        match Api::<GatewayClass>::all(self.client.clone()).get(CLASS).await {
+            Ok(_) => Ok(()),
+            Err(_) => apply(vec![Action::Write(definitions::create_class())]).await,
+        }
+    }
+
+    async fn run_classes(&self) {
+        let classes = self.informers.get::<GatewayClass>();
+        let driver = Driver::new(self.client.clone(), Classes(classes.clone()))
+            .watch(&classes, |change, queue| queue.add(ObjectKey::of(&**change.object())));
+        self.drive(driver).await;
+    }
+
+    async fn run_statuses(&self) {
+        let (client, informers) = (&self.client, &self.informers);
+        if !gateway_api::is_used(client, informers).await {
+            self.wanted.send_replace(Some(BTreeSet::new()));
+            gateway_api::used(client, informers).await;
+        }
+        let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
+        copies.synced().await;
+        let api = GatewayApi::start(client, informers).await;
+        let moves = |change: &Change<Node>| !matches!(change, Change::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));
+        let mut wakes = select_all([api.changes(), changes(&nodes, moves), changes(&copies, |_| true)]);
+        let controller = Statuses {
+            api: api.clone(),
+            nodes,
+            copies,
+            verdicts: Mutex::default(),
+            wanted: self.wanted.clone(),
+        };
+        let driver = api.witness(Driver::new(client.clone(), controller));
+        let queue = driver.queue();
+        let follow = async {
+            while wakes.next().await.is_some() {
+                queue.add(ObjectKey::new("", "all"));
+            }
+        };
+        tokio::join!(follow, self.drive(driver));
+    }
+
+    async fn drive<C: Controller>(&self, driver: Driver<C>) {
+        self.handle.metrics.lock().push((driver.name(), driver.metrics()));
+        driver.workers(1).run(self.stop.clone()).await;
+    }
+}
+
+struct Classes(Informer<GatewayClass>);
+
+impl Controller for Classes {
+    type Key = ObjectKey;
+    type Snapshot = [StatusPatch; 1];
+
+    fn name(&self) -> &'static str {
+        "gatewayclass-controller"
+    }
+
+    async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Self::Snapshot>, SnapshotError> {
+        Ok(self.0.get_key(key).and_then(|class| status::of_class(&class)).map(|patch| [patch]))
+    }
+
+    fn plan(&self, patches: &Self::Snapshot, now: Timestamp) -> Plan {
+        status::plan(patches, now)
+    }
+}
+
+struct Statuses {
+    api: GatewayApi,
+    nodes: Informer<Node>,
+    copies: Informer<Secret>,
+    /// Those of the last translation: checking a key takes longer than all the rest of one.
+    verdicts: Mutex<Verdicts>,
+    wanted: watch::Sender<Option<BTreeSet<Reference>>>,
+}
+
+/// Whether copies are valid, by their resourceVersions.
+type Verdicts = HashMap<(Option<String>, Purpose), bool>;
+
+impl Statuses {
+    fn translate<'a>(&self, objects: &'a Objects) -> Translation<'a> {
+        let earlier = std::mem::take(&mut *self.verdicts.lock());
+        Translation::new(objects, &self.api, &|reference, purpose| {
+            let copy = self.copies.get(Some(NAMESPACE), &copies::name(reference))?;
+            let key = (copy.metadata.resource_version.clone(), purpose);
+            let known = earlier.get(&key).copied();
+            Some(
+                *self
+                    .verdicts
+                    .lock()
+                    .entry(key)
+                    .or_insert_with(|| known.unwrap_or_else(|| is_valid(&copy, purpose))),
+            )
+        })
+    }
+}
+
+/// Reads a copy as gateways do.
+fn is_valid(copy: &Secret, purpose: Purpose) -> bool {
+    let material = copies::of_secret(copy);
+    let pem =
+        |key| material.get(key).map(|pem| String::from_utf8_lossy(&pem.0).into_owned()).unwrap_or_default();
+    match purpose {
+        Purpose::Identity => {
+            tls::certified(&Credential { cert_pem: pem(CERTIFICATE), key_pem: pem(PRIVATE_KEY) }).is_ok()
+        }
+        Purpose::Authority => tls::validity(&pem(AUTHORITIES)).is_ok(),
+    }
+}
+
+impl Controller for Statuses {
+    /// There is only one: any object may bear on any other.
+    type Key = ObjectKey;
+    type Snapshot = Vec<StatusPatch>;
+
+    fn name(&self) -> &'static str {
+        "gateway-controller"
+    }
+
+    async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {
+        let objects = self.api.objects();
+        let translation = self.translate(&objects);
+        if self.wanted.borrow().as_ref() != Some(translation.certificates()) {
+            self.wanted.send_replace(Some(translation.certificates().clone()));
+        }
+        let nodes: Vec<_> = self.nodes.list().iter().filter_map(|node| GatewayNode::of(node)).collect();
+        Ok(Some(status::of_objects(&translation, &nodes)))
+    }
+
+    fn plan(&self, patches: &Self::Snapshot, now: Timestamp) -> Plan {
+        status::plan(patches, now)
+    }
+}

@@ -1,0 +1,218 @@
+//! Certificates by ACME. The account's key and the [`Ledger`] of its orders are in one Secret, which is written before
+//! each order at the version that was read: a leader that has been deposed orders nothing.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use coracle_acme::certificate::SigningRequest;
+use coracle_acme::{Account, Challenge, ChallengeType, Order, Transport};
+use coracle_client::driver::Executor;
+use coracle_client::{Informers, api_message, chain};
+use coracle_plan::action::Plan;
+use coracle_plan::gateway::issuance::{Issued, Ledger, Request, account_name};
+use coracle_plan::gateway::nodes::GatewayNode;
+use coracle_plan::gateway::{NAMESPACE, challenges, copies};
+use futures::future::join_all;
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Namespace, Node, Secret};
+use kube::Api;
+use kube::api::{DeleteParams, ListParams, PostParams};
+
+use super::Delay;
+
+/// Where the account's Secret is: not in [`NAMESPACE`], which every node may read.
+const ACCOUNT_NAMESPACE: &str = "kube-system";
+const ACCOUNT_KEY: &str = "tls.key";
+const LEDGER: &str = "orders.json";
+/// How long gateways are given to show that they have a challenge. Then the authority is asked all the same: it may
+/// reach a node that a master does not.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often they are asked meanwhile.
+const PROPAGATION_POLL: Duration = Duration::from_millis(100);
+
+/// The ACME server that certificates are ordered from.
+#[derive(Debug, Clone)]
+pub struct AcmeConfig {
+    /// The URL of its directory.
+    pub directory: String,
+    /// Whom it may write to.
+    pub email: Option<String>,
+    /// Authorities that it and the webhook are trusted by beside the machine's, PEM.
+    pub ca_pem: String,
+    /// The URL of who sets TXT records, which wildcards need.
+    pub dns_webhook: Option<String>,
+}
+
+pub(super) struct AcmeIssuer {
+    pub(super) config: AcmeConfig,
+    pub(super) client: kube::Client,
+    pub(super) informers: Informers,
+    pub(super) executor: Executor,
+}
+
+/// What ends an order.
+#[derive(Debug, thiserror::Error)]
+enum OrderError {
+    #[error(transparent)]
+    Acme(#[from] coracle_acme::Error),
+    #[error("cannot hand the challenge to the gateways: {0}")]
+    Publish(String),
+    #[error("the DNS webhook failed")]
+    Webhook(#[source] coracle_acme::Error),
+}
+
+impl AcmeIssuer {
+    /// Places one order, if the ledger allows it.
+    pub(super) async fn issue(&self, request: &Request, is_renewal: bool) -> Result<Issued, Delay> {
+        let mut account = self.load_account().await.map_err(Delay::failed)?;
+        let field =
+            |key| account.data.as_ref().and_then(|data| data.get(key)).map(|value| value.0.as_slice());
+        let key_pem = String::from_utf8_lossy(field(ACCOUNT_KEY).unwrap_or_default()).into_owned();
+        let ledger = serde_json::from_slice(field(LEDGER).unwrap_or(b"[]"));
+        let mut ledger: Ledger =
+            ledger.map_err(|error| Delay::failed(format!("{LEDGER} is unreadable: {error}")))?;
+        if let Some(hold) = ledger.hold(&request.hosts, is_renewal, Timestamp::now()) {
+            let message = format!("too many {}; the next order is at {}", hold.cause, hold.until);
+            return Err(Delay { reason: "OrderDelayed", message, until: hold.until });
+        }
+        let failures = ledger.begin(&request.hosts, is_renewal, Timestamp::now());
+        self.save(&mut account, &ledger).await.map_err(Delay::failed)?;
+
+        let outcome = self.order(&key_pem, request, failures).await;
+        match &outcome {
+            Ok(_) => ledger.succeed(Timestamp::now()),
+            Err(OrderError::Acme(coracle_acme::Error::Refused { retry_after: Some(pause), .. })) => {
+                ledger.fail(pause.as_secs(), Timestamp::now());
+            }
+            Err(_) => ledger.fail(0, Timestamp::now()),
+        }
+        if let Err(error) = self.save(&mut account, &ledger).await {
+            tracing::warn!(%error, "the end of an ACME order was not recorded");
+        }
+        // The ledger says how long to wait when it is asked next.
+        outcome.map_err(|error| Delay::failed(chain(&error)))
+    }
+
+    /// The account's Secret, which is made at the first order.
+    async fn load_account(&self) -> Result<Secret, String> {
+        let name = account_name(&self.config.directory);
+        let accounts = Api::<Secret>::namespaced(self.client.clone(), ACCOUNT_NAMESPACE);
+        if let Some(account) = accounts.get_opt(&name).await.map_err(|error| api_message(&error))? {
+            return Ok(account);
+        }
+        let key = ByteString(Account::generate_key().map_err(|error| chain(&error))?.into_bytes());
+        let mut account = Secret { data: Some([(ACCOUNT_KEY.to_owned(), key)].into()), ..Secret::default() };
+        account.metadata.name = Some(name);
+        accounts.create(&PostParams::default(), &account).await.map_err(|error| api_message(&error))
+    }
+
+    async fn save(&self, account: &mut Secret, ledger: &Ledger) -> Result<(), String> {
+        account.data.get_or_insert_default().insert(LEDGER.to_owned(), ByteString(ledger.to_json()));
+        let accounts = Api::<Secret>::namespaced(self.client.clone(), ACCOUNT_NAMESPACE);
+        let saved =
+            accounts.replace(&account_name(&self.config.directory), &PostParams::default(), account).await;
+        *account = saved.map_err(|error| api_message(&error))?;
+        Ok(())
+    }
+
+    /// After a failure the other type of challenge is tried: only one of ports 80 and 443 may be reachable.
+    async fn order(&self, key_pem: &str, request: &Request, failures: u32) -> Result<Issued, OrderError> {
+        let AcmeConfig { directory, email, ca_pem, .. } = &self.config;
+        let (transport, hosts) = (Transport::new(ca_pem)?, request.hosts.iter().cloned().collect::<Vec<_>>());
+        let signing_request = SigningRequest::new(&hosts)?;
+        let mut account = Account::open(transport.clone(), directory, key_pem, email.as_deref()).await?;
+        let mut order = Order::place(&mut account, &hosts).await?;
+        let mut preferred = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
+        preferred.rotate_left(failures as usize % 2);
+        let challenges = order.challenges(&preferred).await?;
+        let validated = async {
+            self.present(&transport, &challenges).await?;
+            Ok::<_, OrderError>(order.validate(&challenges).await?)
+        };
+        let validated = validated.await;
+        self.clean_up(&transport, &challenges).await;
+        validated?;
+        let chain_pem = order.finalize(&signing_request).await?;
+        Ok(Issued { chain_pem, key_pem: signing_request.key_pem, authority_pem: String::new() })
+    }
+
+    async fn present(&self, transport: &Transport, challenges: &[Challenge]) -> Result<(), OrderError> {
+        self.withdraw().await.map_err(|error| OrderError::Publish(api_message(&error)))?;
+        let mut plan = Plan::default();
+        copies::prepare_namespace(
+            self.informers.get::<Namespace>().get(None, NAMESPACE).as_deref(),
+            &mut plan,
+        );
+        let mut last = None;
+        for challenge in challenges {
+            if let (ChallengeType::Dns01, Some(webhook)) = (challenge.type_, &self.config.dns_webhook) {
+                challenge
+                    .call_dns_webhook(transport, webhook, "present")
+                    .await
+                    .map_err(OrderError::Webhook)?;
+            } else {
+                let alpn = challenge.alpn_certificate()?;
+                plan.write(challenges::publish(
+                    &challenge.host,
+                    &challenge.key_authorization,
+                    &alpn.cert_pem,
+                    &alpn.key_pem,
+                ));
+                last = Some(challenge);
+            }
+        }
+        let Some(last) = last else { return Ok(()) };
+        if let Some(failure) = self.executor.apply(plan.actions).await.failure {
+            return Err(OrderError::Publish(failure.message()));
+        }
+        // A gateway that has the last has them all, since it watches them in order.
+        if tokio::time::timeout(PROPAGATION_TIMEOUT, self.propagated(transport, last)).await.is_err() {
+            tracing::info!(host = last.host, "not every gateway was seen to have the ACME challenge");
+        }
+        Ok(())
+    }
+
+    async fn propagated(&self, transport: &Transport, challenge: &Challenge) {
+        loop {
+            let nodes = self.informers.get::<Node>().list();
+            let has_it = async |node: GatewayNode| match node.ports.0.get(&80) {
+                Some(Some(port)) => {
+                    challenge.is_answered_at(transport, SocketAddr::new(node.address, *port)).await
+                }
+                // It cannot be asked. It has tried to open the port, so it probably knows.
+                Some(None) => true,
+                None => false,
+            };
+            let answers = join_all(nodes.iter().filter_map(|node| GatewayNode::of(node)).map(has_it)).await;
+            if !answers.is_empty() && answers.iter().all(|has_it| *has_it) {
+                return;
+            }
+            tokio::time::sleep(PROPAGATION_POLL).await;
+        }
+    }
+
+    async fn clean_up(&self, transport: &Transport, challenges: &[Challenge]) {
+        for challenge in challenges {
+            if let (ChallengeType::Dns01, Some(webhook)) = (challenge.type_, &self.config.dns_webhook)
+                && let Err(error) = challenge.call_dns_webhook(transport, webhook, "cleanup").await
+            {
+                tracing::warn!(
+                    host = challenge.host,
+                    error = chain(&error),
+                    "an ACME challenge stays in the DNS"
+                );
+            }
+        }
+        if let Err(error) = self.withdraw().await {
+            tracing::warn!(%error, "an ACME challenge stays with the gateways until the next order");
+        }
+    }
+
+    /// Deletes all challenges, those of an order that a restart has cut short among them.
+    async fn withdraw(&self) -> Result<(), kube::Error> {
+        let selected = ListParams::default().fields(&format!("type={}", challenges::SECRET_TYPE));
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), NAMESPACE);
+        secrets.delete_collection(&DeleteParams::default(), &selected).await.map(drop)
+    }
+}

@@ -1,0 +1,23 @@
+//! Certificates of the cluster's own authority. They only serve: nobody can authenticate with one.
+
+use coracle_acme::certificate::SigningRequest;
+use coracle_plan::controllers::certificates::Signing;
+use coracle_plan::gateway::issuance::{CLUSTER_LIFETIME_S, Issued, Request};
+
+use crate::certificates::Signer;
+
+pub(super) struct ClusterIssuer {
+    pub(super) signer: Signer,
+    pub(super) ca_pem: String,
+}
+
+impl ClusterIssuer {
+    /// For a request whose names have been checked.
+    pub(super) fn issue(&self, request: &Request) -> Result<Issued, String> {
+        let hosts: Vec<_> = request.hosts.iter().cloned().collect();
+        let signing_request = SigningRequest::new(&hosts).map_err(|error| coracle_client::chain(&error))?;
+        let signing = Signing { client: false, server: true, lifetime_s: CLUSTER_LIFETIME_S };
+        let chain_pem = (self.signer)(signing_request.pem.as_bytes(), &signing)?;
+        Ok(Issued { chain_pem, key_pem: signing_request.key_pem, authority_pem: self.ca_pem.clone() })
+    }
+}

@@ -1,0 +1,219 @@
+//! Certificates for Ingresses and Gateways that ask for them. Each issuer has a loop of its own, which gets one
+//! certificate at a time: an order takes seconds, and each must know of all before it to keep within the limits.
+
+mod acme;
+mod cluster;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use coracle_acme::certificate::inspect;
+use coracle_client::driver::Executor;
+use coracle_client::events::{Recorder, Type};
+use coracle_client::gateway_api::changes;
+use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_plan::action::Action;
+use coracle_plan::gateway::api::objects::{Gateway, GatewayClass, Objects};
+use coracle_plan::gateway::issuance::{self, Authority, Decision, Issued, Issuer, Request};
+use futures::stream::{StreamExt as _, select_all};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+
+use crate::certificates::Signer;
+pub use acme::AcmeConfig;
+
+/// The pause after the API has failed a read or a write.
+const RETRY: SignedDuration = SignedDuration::from_secs(10);
+/// The longest sleep: timers stand still while a machine is suspended, and certificates age.
+const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Who issues, where it is configured.
+enum Backend {
+    Cluster(Option<cluster::ClusterIssuer>),
+    Acme(Option<Box<acme::AcmeIssuer>>),
+}
+
+/// Why there is no certificate yet: an event's reason and message, and when to try again.
+struct Delay {
+    reason: &'static str,
+    message: String,
+    until: Timestamp,
+}
+
+/// Runs both issuers; it never ends.
+pub(crate) async fn run(
+    client: kube::Client,
+    informers: Informers,
+    (signer, ca_pem): (Option<Signer>, String),
+    acme: Option<AcmeConfig>,
+) {
+    let has_acme = acme.is_some();
+    let recorder = Recorder::new(client.clone(), "gateway-issuer", "");
+    let start = |backend| {
+        let executor = Executor::new(client.clone(), recorder.clone());
+        let (informers, recorder) = (informers.clone(), recorder.clone());
+        IssuerLoop {
+            backend,
+            has_acme,
+            informers,
+            executor,
+            recorder,
+            unsaved: HashMap::new(),
+            warned: HashMap::new(),
+        }
+        .run()
+    };
+    let executor = Executor::new(client.clone(), recorder.clone());
+    let acme = acme.map(|config| {
+        Box::new(acme::AcmeIssuer { config, client: client.clone(), informers: informers.clone(), executor })
+    });
+    let cluster = signer.map(|signer| cluster::ClusterIssuer { signer, ca_pem });
+    tokio::join!(start(Backend::Cluster(cluster)), start(Backend::Acme(acme)));
+}
+
+struct IssuerLoop {
+    backend: Backend,
+    has_acme: bool,
+    informers: Informers,
+    executor: Executor,
+    recorder: Recorder,
+    /// Certificates whose Secrets could not be written. Ordering them again would use up the limits.
+    unsaved: HashMap<ObjectKey, (Request, Issued)>,
+    /// The latest warning for each Secret, which is not repeated.
+    warned: HashMap<ObjectKey, String>,
+}
+
+impl IssuerLoop {
+    async fn run(mut self) {
+        let (ingresses, classes) = (self.informers.get::<Ingress>(), self.informers.get::<IngressClass>());
+        tokio::join!(ingresses.synced(), classes.synced());
+        let mut wakes = select_all([
+            changes(&ingresses, |_| true),
+            changes(&classes, |_| true),
+            changes(&self.informers.get::<Gateway>(), |_| true),
+            changes(&self.informers.get::<GatewayClass>(), |_| true),
+        ]);
+        // Secrets are watched from the first request on.
+        let mut secrets: Option<Informer<Secret>> = None;
+        loop {
+            let mut next = None;
+            for request in self.requests() {
+                let secrets = secrets.get_or_insert_with(|| {
+                    let secrets = self.informers.get::<Secret>();
+                    self.executor.witness(&secrets);
+                    wakes.push(changes(&secrets, is_relevant));
+                    secrets
+                });
+                secrets.synced().await;
+                next = next.into_iter().chain(self.reconcile(request, secrets).await).min();
+            }
+            let pause = next.map(|next| next.duration_since(Timestamp::now()).try_into().unwrap_or_default());
+            tokio::select! {
+                Some(()) = wakes.next() => {}
+                () = tokio::time::sleep(pause.unwrap_or(SLEEP_MAX).min(SLEEP_MAX)) => {}
+            }
+        }
+    }
+
+    /// Those for this issuer; the cluster's also gets those that name none that exists. Forgets all others.
+    fn requests(&mut self) -> Vec<Request> {
+        let informers = &self.informers;
+        let objects = Objects {
+            classes: informers.get().list(),
+            gateways: informers.get().list(),
+            ..Objects::default()
+        };
+        let mut requests =
+            issuance::requests(&informers.get().list(), &informers.get().list(), &objects, self.has_acme);
+        requests.retain(|it| (it.issuer == Ok(Issuer::Acme)) == matches!(self.backend, Backend::Acme(_)));
+        self.warned.retain(|key, _| {
+            requests.iter().any(|it| it.secret == key.name && it.namespace == key.namespace)
+        });
+        self.unsaved.retain(|_, (request, _)| requests.contains(request));
+        requests
+    }
+
+    /// Answers when to look at the request again.
+    async fn reconcile(&mut self, request: Request, secrets: &Informer<Secret>) -> Option<Timestamp> {
+        let key = ObjectKey::new(&request.namespace, &request.secret);
+        let secret = secrets.get_key(&key);
+        let authority = self.backend.authority().filter(|_| request.issuer.is_ok());
+        let (reason, message, until) =
+            match request.decide(authority, secret.as_deref(), inspect, Timestamp::now()) {
+                Decision::Keep(until) => return Some(until),
+                Decision::Refuse(reason, message) => (reason, message, None),
+                Decision::Issue { is_renewal } => {
+                    match self.issue(&key, &request, is_renewal, secret.as_deref()).await {
+                        Ok(()) => {
+                            self.warned.remove(&key);
+                            let message = format!("Secret {} has a new certificate", request.secret);
+                            self.recorder.event(&request.regarding, Type::Normal, "Issued", &message);
+                            return None;
+                        }
+                        Err(Delay { reason, message, until }) => (
+                            reason,
+                            format!("No certificate for Secret {}: {message}", request.secret),
+                            Some(until),
+                        ),
+                    }
+                }
+            };
+        if self.warned.get(&key) != Some(&message) {
+            self.recorder.event(&request.regarding, Type::Warning, reason, &message);
+            self.warned.insert(key, message);
+        }
+        until
+    }
+
+    async fn issue(
+        &mut self,
+        key: &ObjectKey,
+        request: &Request,
+        is_renewal: bool,
+        secret: Option<&Secret>,
+    ) -> Result<(), Delay> {
+        let Some(authority) = self.backend.authority() else { return Ok(()) };
+        let issued = match (self.unsaved.remove(key), &self.backend) {
+            (Some((_, issued)), _) => issued,
+            (None, Backend::Cluster(Some(cluster))) => cluster.issue(request).map_err(Delay::failed)?,
+            (None, Backend::Acme(Some(acme))) => acme.issue(request, is_renewal).await?,
+            (None, Backend::Cluster(None) | Backend::Acme(None)) => return Ok(()),
+        };
+        let outcome =
+            self.executor.apply(vec![Action::Write(request.store(authority, secret, &issued))]).await;
+        self.executor.observed(&outcome).await;
+        let Some(failure) = outcome.failure else { return Ok(()) };
+        self.unsaved.insert(key.clone(), (request.clone(), issued));
+        Err(Delay::failed(failure.message()))
+    }
+}
+
+impl Backend {
+    fn authority(&self) -> Option<Authority<'_>> {
+        match self {
+            Self::Cluster(cluster) => cluster.as_ref().map(|_| Authority {
+                issuer: Issuer::Cluster,
+                id: "cluster",
+                has_wildcards: true,
+            }),
+            Self::Acme(acme) => acme.as_ref().map(|acme| Authority {
+                issuer: Issuer::Acme,
+                id: &acme.config.directory,
+                has_wildcards: acme.config.dns_webhook.is_some(),
+            }),
+        }
+    }
+}
+
+impl Delay {
+    /// For a failure within the cluster, which costs no order.
+    fn failed(message: String) -> Self {
+        Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY }
+    }
+}
+
+/// A Secret that is in the way may be of any type.
+fn is_relevant(change: &Change<Secret>) -> bool {
+    matches!(change, Change::Deleted(_)) || change.object().type_.as_deref() == Some("kubernetes.io/tls")
+}

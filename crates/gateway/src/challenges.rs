@@ -1,0 +1,69 @@
+//! The answers to ACME challenges that a controller has published (RFC 8555, section 8.3, and RFC 8737). They go before
+//! every route, so that no redirect, passthrough or demand for a client certificate keeps a certificate from coming.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use coracle_plan::gateway::challenges::{self, ALPN};
+use coracle_plan::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
+use coracle_plan::object;
+use k8s_openapi::api::core::v1::Secret;
+use parking_lot::RwLock;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ClientHello;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use crate::certificates::provider;
+
+/// The open challenges, by the names of their Secrets.
+#[derive(Debug, Default)]
+pub(crate) struct Challenges(RwLock<HashMap<String, Arc<Secret>>>);
+
+impl Challenges {
+    /// Takes in a Secret of the gateways' namespace; those that are no challenges are ignored.
+    pub(crate) fn insert(&self, secret: &Arc<Secret>) {
+        if challenges::is_challenge(secret) {
+            self.0.write().insert(object::name(&secret.metadata).to_owned(), Arc::clone(secret));
+        }
+    }
+
+    pub(crate) fn remove(&self, secret: &Secret) {
+        self.0.write().remove(object::name(&secret.metadata));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.read().is_empty()
+    }
+
+    /// The body for a request of HTTP-01. Other tokens are left to the routes: an application may be a client of ACME.
+    pub(crate) fn http_answer(&self, host: &str, path: &str) -> Option<Bytes> {
+        let token = challenges::token(path)?;
+        challenges::http_answer(&*self.get(host)?, token).map(Bytes::copy_from_slice)
+    }
+
+    /// The settings for a handshake of TLS-ALPN-01.
+    pub(crate) fn tls_answer(&self, hello: &ClientHello<'_>, server_name: &str) -> Option<ServerConfig> {
+        hello.alpn()?.find(|protocol| *protocol == ALPN)?;
+        let secret = self.get(server_name)?;
+        let pem = |key| Some(&secret.data.as_ref()?.get(key)?.0);
+        let certificate = CertificateDer::from_pem_slice(pem(CERTIFICATE)?).ok()?;
+        let key = provider()
+            .key_provider
+            .load_private_key(PrivateKeyDer::from_pem_slice(pem(PRIVATE_KEY)?).ok()?)
+            .ok()?;
+        // The two are not compared: rustls cannot parse a certificate with this challenge's critical extension.
+        let certified = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
+        let builder =
+            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;
+        let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(certified));
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        Some(config)
+    }
+
+    fn get(&self, host: &str) -> Option<Arc<Secret>> {
+        self.0.read().get(&challenges::name(host)).cloned()
+    }
+}

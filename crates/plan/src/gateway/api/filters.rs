@@ -1,0 +1,90 @@
+//! The filters and timeouts of a rule in the table's form, as far as they refer to nothing.
+
+use std::time::Duration;
+
+use super::conditions::Fault;
+use super::objects::{CorsSpec, FilterSpec, Header, HeaderModifier, PathModifier, TimeoutsSpec, UrlParts};
+use crate::gateway::table::{Cors, Filter, HeaderChanges, PathChange, Redirect, Timeouts};
+
+/// Any filter but a mirror; `None` for one that the gateway does not have. It fails for a value that HTTP does not
+/// allow where it would go.
+pub(super) fn translate(spec: &FilterSpec) -> Result<Option<Filter>, Fault> {
+    Ok(Some(match spec {
+        FilterSpec { request_header_modifier: Some(it), .. } => Filter::RequestHeaders(header_changes(it)?),
+        FilterSpec { response_header_modifier: Some(it), .. } => Filter::ResponseHeaders(header_changes(it)?),
+        FilterSpec { request_redirect: Some(it), .. } => Filter::Redirect(redirect(it)?),
+        FilterSpec { url_rewrite: Some(it), .. } => {
+            Filter::Rewrite { host: it.hostname.clone(), path: path_change(&it.path)? }
+        }
+        FilterSpec { cors: Some(it), .. } => Filter::Cors(cors(it)),
+        _ => return Ok(None),
+    }))
+}
+
+/// A limit of zero is none.
+pub(super) fn timeouts(spec: &TimeoutsSpec) -> Timeouts {
+    let limit = |text: &Option<String>| duration(text.as_deref()?).filter(|limit| !limit.is_zero());
+    Timeouts {
+        request: limit(&spec.request),
+        backend_request: limit(&spec.backend_request),
+        ..Timeouts::default()
+    }
+}
+
+/// Reads GEP-2257's format, such as `1m30s`.
+fn duration(text: &str) -> Option<Duration> {
+    let numbers = text.split(char::is_alphabetic).filter(|number| !number.is_empty());
+    let units = text.split(char::is_numeric).filter(|unit| !unit.is_empty());
+    let part = |(number, unit): (&str, &str)| {
+        let (_, unit_ms) =
+            [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)].into_iter().find(|it| it.0 == unit)?;
+        Some(Duration::from_millis(u64::from(number.parse::<u32>().ok()?) * unit_ms))
+    };
+    numbers.zip(units).map(part).sum()
+}
+
+fn header_changes(spec: &HeaderModifier) -> Result<HeaderChanges, Fault> {
+    let header = |Header { name, value }: &Header| {
+        if value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
+            return Err(Fault::new(
+                "UnsupportedValue",
+                format!("The value of header {name} has a control character"),
+            ));
+        }
+        Ok((name.to_ascii_lowercase(), value.clone()))
+    };
+    Ok(HeaderChanges {
+        set: spec.set.iter().map(header).collect::<Result<_, _>>()?,
+        add: spec.add.iter().map(header).collect::<Result<_, _>>()?,
+        remove: spec.remove.iter().map(|name| name.to_ascii_lowercase()).collect(),
+    })
+}
+
+fn redirect(spec: &UrlParts) -> Result<Redirect, Fault> {
+    let (scheme, host) = (spec.scheme.clone(), spec.hostname.clone());
+    Ok(Redirect { scheme, host, port: spec.port, path: path_change(&spec.path)?, status: spec.status_code })
+}
+
+fn path_change(spec: &PathModifier) -> Result<Option<PathChange>, Fault> {
+    let checked = |path: &String| {
+        let is_absolute = path.is_empty() || path.starts_with('/');
+        if is_absolute && path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)) {
+            return Ok(path.clone());
+        }
+        Err(Fault::new("UnsupportedValue", format!("{path:?} is not the path of a URL")))
+    };
+    let full = spec.replace_full_path.as_ref().map(|path| checked(path).map(PathChange::Full));
+    full.or_else(|| spec.replace_prefix_match.as_ref().map(|path| checked(path).map(PathChange::Prefix)))
+        .transpose()
+}
+
+fn cors(spec: &CorsSpec) -> Cors {
+    Cors {
+        origins: spec.allow_origins.clone(),
+        methods: spec.allow_methods.clone(),
+        headers: spec.allow_headers.clone(),
+        exposed_headers: spec.expose_headers.clone(),
+        allows_credentials: spec.allow_credentials,
+        max_age_s: spec.max_age,
+    }
+}

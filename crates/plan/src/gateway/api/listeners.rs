@@ -1,0 +1,172 @@
+//! Which listeners are served: their protocols, certificates and route kinds, and their conflicts.
+//!
+//! Gateways share the nodes' addresses. Listeners of different Gateways with the same port and host name are merged
+//! if they differ in nothing but their certificates; of any others that cannot be told apart, the older wins.
+
+use super::conditions::Fault;
+use super::hosts;
+use super::objects::{GROUP, ListenerSpec, ObjectRef};
+use super::parents::Parent;
+use super::references::{Purpose, Reasons, Referrer, Resolver};
+use crate::gateway::table::{Host, Reference, ServerTls};
+
+const CERTIFICATE: Reasons =
+    Reasons { wrong_kind: "InvalidCertificateRef", invalid: "InvalidCertificateRef" };
+const AUTHORITY: Reasons =
+    Reasons { wrong_kind: "InvalidCACertificateKind", invalid: "InvalidCACertificateRef" };
+
+/// A listener, and what was found out about it.
+pub(super) struct ResolvedListener<'a> {
+    /// Index of its Gateway or ListenerSet among the parents.
+    pub(super) parent: usize,
+    pub(super) spec: &'a ListenerSpec,
+    pub(super) host: Host,
+    /// The kinds of routes that may attach.
+    pub(super) kinds: Vec<&'static str>,
+    /// `None` where TLS is not terminated.
+    pub(super) tls: Option<ServerTls>,
+    /// The first of its references that leads nowhere.
+    pub(super) unresolved: Option<Fault>,
+    /// Why it is not served.
+    pub(super) refusal: Option<Fault>,
+}
+
+/// The listeners of all accepted parents, in the order of the parents.
+pub(super) fn collect<'a>(parents: &[Parent<'a>], resolver: &mut Resolver<'_>) -> Vec<ResolvedListener<'a>> {
+    let mut listeners: Vec<ResolvedListener<'a>> = Vec::new();
+    for (index, parent) in parents.iter().enumerate().filter(|(_, parent)| parent.refusal.is_none()) {
+        for spec in parent.listeners() {
+            let mut listener = ResolvedListener::new(index, parent, spec, resolver);
+            let mut served = listeners.iter().filter(|older| older.is_served() && older.parent != index);
+            let conflict = served.find_map(|older| conflict(older, &listener, parents));
+            listener.refusal = conflict.or(listener.refusal);
+            listeners.push(listener);
+        }
+        let first = listeners.len() - parent.listeners().len();
+        refuse_mutual_conflicts(&mut listeners[first..], parents);
+    }
+    listeners
+}
+
+/// Among the listeners of one object none is older, and the specification forbids picking a winner.
+fn refuse_mutual_conflicts(listeners: &mut [ResolvedListener<'_>], parents: &[Parent<'_>]) {
+    let conflict_of = |listener: &ResolvedListener<'_>| {
+        let mut others =
+            listeners.iter().filter(|other| other.is_served() && !std::ptr::eq(*other, listener));
+        others.find_map(|other| conflict(other, listener, parents))
+    };
+    let conflicts: Vec<_> = listeners.iter().map(conflict_of).collect();
+    for (listener, conflict) in listeners.iter_mut().zip(conflicts) {
+        listener.refusal = conflict.or(listener.refusal.take());
+    }
+}
+
+/// Why `listener` cannot be served beside `served`. The message does not name that one, which may be a stranger's.
+fn conflict(
+    served: &ResolvedListener<'_>,
+    listener: &ResolvedListener<'_>,
+    parents: &[Parent<'_>],
+) -> Option<Fault> {
+    let (a, b, port) = (&parents[served.parent], &parents[listener.parent], served.spec.port);
+    let shares_address = || a.addresses.iter().any(|address| b.addresses.contains(address));
+    if listener.spec.port != port || listener.spec.protocol == "UDP" || !shares_address() {
+        return None;
+    }
+    let has_tls = |it: &ResolvedListener<'_>| matches!(it.spec.protocol.as_str(), "HTTPS" | "TLS");
+    let is_same_protocol = served.spec.protocol == listener.spec.protocol;
+    let is_same_host = served.host == listener.host;
+    if !is_same_protocol && (is_same_host || !has_tls(served) || !has_tls(listener)) {
+        let message = format!("Another listener speaks {} at port {port}", served.spec.protocol);
+        return Some(Fault::new("ProtocolConflict", message));
+    }
+    // One that has a fault of its own reports that.
+    let can_merge =
+        || !a.shares_gateway_with(b) && (!listener.is_served() || served.admits() == listener.admits());
+    let message = || format!("Another listener has this host name at port {port}");
+    (is_same_host && !can_merge()).then(|| Fault::new("HostnameConflict", message()))
+}
+
+impl<'a> ResolvedListener<'a> {
+    fn new(index: usize, parent: &Parent<'_>, spec: &'a ListenerSpec, resolver: &mut Resolver<'_>) -> Self {
+        let host = hosts::parse(spec.hostname.as_deref());
+        let mut listener =
+            Self { parent: index, spec, host, kinds: Vec::new(), tls: None, unresolved: None, refusal: None };
+        match spec.protocol.as_str() {
+            "HTTP" => listener.choose_kinds(&["HTTPRoute", "GRPCRoute"]),
+            "HTTPS" => {
+                listener.choose_kinds(&["HTTPRoute", "GRPCRoute"]);
+                listener.terminate_tls(parent, resolver);
+            }
+            "TLS" => {
+                listener.choose_kinds(&["TLSRoute"]);
+                if spec.tls.mode != "Passthrough" {
+                    listener.terminate_tls(parent, resolver);
+                }
+            }
+            other => {
+                let message = format!("The protocol must be HTTP, HTTPS or TLS, not {other}");
+                listener.refusal = Some(Fault::new("UnsupportedProtocol", message));
+            }
+        }
+        listener
+    }
+
+    pub(super) fn is_served(&self) -> bool {
+        self.refusal.is_none()
+    }
+
+    /// Which clients pass its handshake.
+    fn admits(&self) -> Option<(&[Reference], bool)> {
+        self.tls.as_ref().map(|tls| (tls.client_authorities.as_slice(), tls.allows_unverified_clients))
+    }
+
+    fn choose_kinds(&mut self, supported: &[&'static str]) {
+        let asked = &self.spec.allowed_routes.kinds;
+        let is_allowed = |kind: &&str| asked.is_empty() || asked.iter().any(|it| it.is(GROUP, kind));
+        self.kinds = supported.iter().copied().filter(is_allowed).collect();
+        if let Some(other) = asked.iter().find(|it| !supported.iter().any(|kind| it.is(GROUP, kind))) {
+            let message = format!("A listener of protocol {} takes no {}", self.spec.protocol, other.kind);
+            self.unresolved = Some(Fault::new("InvalidRouteKinds", message));
+        }
+    }
+
+    fn terminate_tls(&mut self, parent: &Parent<'_>, resolver: &mut Resolver<'_>) {
+        let references = &self.spec.tls.certificate_refs;
+        let certificates = self.resolve(parent.referrer(), references, Purpose::Identity, resolver);
+        if certificates.is_empty() {
+            let fault = Fault::new(CERTIFICATE.invalid, "The listener has no valid certificate");
+            self.unresolved.get_or_insert(fault.clone());
+            self.refusal = Some(Fault { reason: "Invalid", ..fault });
+        }
+        let mut tls = ServerTls { certificates, ..ServerTls::default() };
+        let frontend = &parent.gateway.spec.tls.frontend;
+        let settings = frontend.per_port.iter().find(|it| it.port == self.spec.port);
+        let validation = &settings.map_or(&frontend.default, |it| &it.tls).validation;
+        if let Some(validation) = validation.as_ref().filter(|_| self.spec.protocol == "HTTPS") {
+            let from = Referrer { kind: "Gateway", namespace: parent.gateway.namespace() };
+            tls.client_authorities =
+                self.resolve(from, &validation.ca_certificate_refs, Purpose::Authority, resolver);
+            tls.allows_unverified_clients = validation.mode == "AllowInsecureFallback";
+            if tls.client_authorities.is_empty() {
+                let message = "There is no valid authority to verify clients with";
+                self.refusal = Some(Fault::new("NoValidCACertificate", message));
+            }
+        }
+        self.tls = Some(tls);
+    }
+
+    /// The valid ones of some certificates.
+    fn resolve(
+        &mut self,
+        from: Referrer<'_>,
+        references: &[ObjectRef],
+        purpose: Purpose,
+        resolver: &mut Resolver<'_>,
+    ) -> Vec<Reference> {
+        let reasons = if purpose == Purpose::Identity { CERTIFICATE } else { AUTHORITY };
+        let results = references.iter().map(|to| resolver.certificate(from, to, purpose, reasons));
+        results
+            .filter_map(|result| result.map_err(|fault| _ = self.unresolved.get_or_insert(fault)).ok())
+            .collect()
+    }
+}

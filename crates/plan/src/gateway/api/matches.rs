@@ -1,0 +1,116 @@
+//! The matches of HTTPRoutes and GRPCRoutes as conditions on requests, and their precedence.
+
+use regex::Regex;
+
+use super::conditions::Fault;
+use super::objects::{Comparison, GrpcMethod, MatchSpec, MethodSpec};
+use crate::gateway::table::{Matcher, PathMatch, ValueMatch};
+
+/// Of two matches for one host the greater goes first. The fields are the specification's criteria, in its order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Precedence {
+    path: PathPrecedence,
+    has_method: bool,
+    headers: usize,
+    query: usize,
+}
+
+/// With the lengths that decide within each form. The specification leaves open where expressions go: before
+/// prefixes, or the prefix `/` would hide them all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PathPrecedence {
+    Prefix(usize),
+    Regex(usize),
+    Grpc { service: usize, method: usize },
+    Exact,
+}
+
+/// One match. It fails for a regular expression that is none.
+pub(super) fn translate(spec: &MatchSpec) -> Result<(Matcher, Precedence), Fault> {
+    let ((path, path_precedence), method) = match &spec.method {
+        Some(MethodSpec::Grpc(method)) => (grpc_path(method)?, None),
+        Some(MethodSpec::Http(method)) => (http_path(spec.path.as_ref())?, Some(method.clone())),
+        None => (http_path(spec.path.as_ref())?, None),
+    };
+    let headers = values(&spec.headers, str::to_ascii_lowercase)?;
+    let query = values(&spec.query_params, str::to_owned)?;
+    let precedence = Precedence {
+        path: path_precedence,
+        has_method: method.is_some(),
+        headers: headers.len(),
+        query: query.len(),
+    };
+    Ok((Matcher { path, method, headers, query }, precedence))
+}
+
+fn http_path(path: Option<&Comparison>) -> Result<(PathMatch, PathPrecedence), Fault> {
+    let Some(Comparison { r#type, value, .. }) = path else {
+        return Ok((PathMatch::default(), PathPrecedence::Prefix(0)));
+    };
+    Ok(match r#type.as_str() {
+        "Exact" => (PathMatch::Exact(value.clone()), PathPrecedence::Exact),
+        "RegularExpression" => (PathMatch::Regex(anchored(value)?), PathPrecedence::Regex(value.len())),
+        _ => {
+            let prefix = value.trim_end_matches('/');
+            (PathMatch::Prefix(prefix.to_owned()), PathPrecedence::Prefix(prefix.len()))
+        }
+    })
+}
+
+/// A gRPC call has the path `/service/method`.
+fn grpc_path(spec: &GrpcMethod) -> Result<(PathMatch, PathPrecedence), Fault> {
+    let GrpcMethod { r#type, service, method } = spec;
+    let segment = |pattern: &str| if pattern.is_empty() { Ok("[^/]+".to_owned()) } else { group(pattern) };
+    let name = service.trim_start_matches('.');
+    let path = if r#type == "RegularExpression" {
+        PathMatch::Regex(format!("^/{}/{}$", segment(unanchored(service))?, segment(unanchored(method))?))
+    } else if service.is_empty() {
+        PathMatch::Regex(format!("^/[^/]+/{}$", regex::escape(method)))
+    } else if method.is_empty() {
+        PathMatch::Prefix(format!("/{name}"))
+    } else {
+        PathMatch::Exact(format!("/{name}/{method}"))
+    };
+    Ok((path, PathPrecedence::Grpc { service: service.len(), method: method.len() }))
+}
+
+/// Anchors would match nothing in the middle of a path.
+fn unanchored(pattern: &str) -> &str {
+    pattern.trim_start_matches('^').trim_end_matches('$')
+}
+
+/// Of several comparisons of one name the first counts.
+fn values(
+    comparisons: &[Comparison],
+    normalize: fn(&str) -> String,
+) -> Result<Vec<(String, ValueMatch)>, Fault> {
+    let mut values: Vec<(String, ValueMatch)> = Vec::new();
+    for Comparison { r#type, name, value } in comparisons {
+        let name = normalize(name);
+        if values.iter().all(|(earlier, _)| *earlier != name) {
+            let is_regex = r#type == "RegularExpression";
+            values.push((
+                name,
+                if is_regex { ValueMatch::Regex(anchored(value)?) } else { ValueMatch::Exact(value.clone()) },
+            ));
+        }
+    }
+    Ok(values)
+}
+
+/// An expression has to match the whole of a path or value, as in Envoy.
+fn anchored(pattern: &str) -> Result<String, Fault> {
+    Ok(format!("^{}$", group(pattern)?))
+}
+
+/// The expression in parentheses. It is checked on its own as well, so that it cannot close them.
+fn group(pattern: &str) -> Result<String, Fault> {
+    let group = format!("(?:{pattern})");
+    match Regex::new(pattern).and_then(|_| Regex::new(&group)) {
+        Ok(_) => Ok(group),
+        Err(_) => Err(Fault::new(
+            "UnsupportedValue",
+            format!("{pattern:?} is no regular expression in RE2's syntax"),
+        )),
+    }
+}

@@ -1,0 +1,22 @@
+//! The Gateway API 1.5: its definitions, and one [`Translation`] of its objects. Gateways take the listeners of
+//! their table from it; controllers take the objects' statuses, and the certificates to copy.
+
+mod backends;
+mod conditions;
+pub mod definitions;
+mod filters;
+mod hosts;
+mod listeners;
+mod matches;
+pub mod objects;
+mod parents;
+mod references;
+mod routes;
+mod schema;
+pub mod status;
+#[cfg(test)]
+mod tests;
+mod translation;
+
+pub use references::{Lookup, Purpose, Validity};
+pub use translation::Translation;

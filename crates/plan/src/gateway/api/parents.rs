@@ -1,0 +1,119 @@
+//! What routes attach to: Gateways of our classes and their ListenerSets, in the order in which they win conflicts.
+
+use std::net::IpAddr;
+
+use super::conditions::Fault;
+use super::objects::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec, ObjectRef, Objects};
+use super::references::{Purpose, Reasons, Referrer, Resolver};
+use crate::gateway::table::Reference;
+
+const CLIENT_CERTIFICATE: Reasons =
+    Reasons { wrong_kind: "InvalidClientCertificateRef", invalid: "InvalidClientCertificateRef" };
+
+/// A Gateway, or one of its ListenerSets.
+#[derive(Clone)]
+pub(super) struct Parent<'a> {
+    pub(super) gateway: &'a Gateway,
+    /// `None` for the Gateway itself.
+    pub(super) set: Option<&'a ListenerSet>,
+    /// Why none of its listeners is looked at.
+    pub(super) refusal: Option<Fault>,
+    /// Where the Gateway listens; `None` stands for the nodes' own addresses.
+    pub(super) addresses: Vec<Option<IpAddr>>,
+    /// What the Gateway presents to backends.
+    pub(super) client_certificate: Result<Option<Reference>, Fault>,
+}
+
+/// All parents, the oldest first. A ListenerSet counts as no older than its Gateway, and follows it.
+pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> Vec<Parent<'a>> {
+    let mut parents = Vec::new();
+    for (gateway, class) in objects.our_gateways() {
+        let parent = Parent::of_gateway(gateway, class, resolver);
+        let sets =
+            objects.listener_sets.iter().filter(|set| parent.is_named(&set.spec.parent_ref, set.namespace()));
+        parents.extend(sets.map(|set| parent.with_set(set, resolver)));
+        parents.push(parent);
+    }
+    parents.sort_by_key(|parent| {
+        let (gateway, set) = (parent.gateway.seniority(), parent.set.map(|set| set.seniority()));
+        (gateway.0.max(set.and_then(|set| set.0)), gateway, set)
+    });
+    parents
+}
+
+/// Why a class of ours is not accepted.
+pub(super) fn class_refusal(class: &GatewayClass) -> Option<Fault> {
+    let message = "Coracle's gateway takes no parameters: remove the parametersRef of the GatewayClass";
+    class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message))
+}
+
+impl<'a> Parent<'a> {
+    fn of_gateway(gateway: &'a Gateway, class: &GatewayClass, resolver: &mut Resolver<'_>) -> Self {
+        let addresses = addresses(gateway);
+        let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
+            Fault::new("InvalidParameters", "Coracle's gateway takes no parameters: remove the parametersRef")
+        });
+        let from = Referrer { kind: "Gateway", namespace: gateway.namespace() };
+        let certificate = gateway.spec.tls.backend.client_certificate_ref.as_ref();
+        let certificate =
+            certificate.map(|to| resolver.certificate(from, to, Purpose::Identity, CLIENT_CERTIFICATE));
+        Self {
+            gateway,
+            set: None,
+            refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
+            addresses: addresses.unwrap_or_default(),
+            client_certificate: certificate.transpose(),
+        }
+    }
+
+    fn with_set(&self, set: &'a ListenerSet, resolver: &Resolver<'_>) -> Self {
+        let allowed = &self.gateway.spec.allowed_listeners.namespaces;
+        let refusal = if resolver.allows(allowed, self.gateway.namespace(), set.namespace()) {
+            self.refusal.as_ref().map(|_| Fault::new("ParentNotAccepted", "The Gateway is not accepted"))
+        } else {
+            Some(Fault::new("NotAllowed", "The Gateway's allowedListeners do not include this namespace"))
+        };
+        Self { set: Some(set), refusal, ..self.clone() }
+    }
+
+    pub(super) fn referrer(&self) -> Referrer<'a> {
+        match self.set {
+            Some(set) => Referrer { kind: "ListenerSet", namespace: set.namespace() },
+            None => Referrer { kind: "Gateway", namespace: self.gateway.namespace() },
+        }
+    }
+
+    pub(super) fn listeners(&self) -> &'a [ListenerSpec] {
+        self.set.map_or(&self.gateway.spec.listeners, |set| &set.spec.listeners)
+    }
+
+    /// Whether a reference of an object in the namespace `local` names this parent.
+    pub(super) fn is_named(&self, reference: &ObjectRef, local: &str) -> bool {
+        let Referrer { kind, namespace } = self.referrer();
+        let name = self.set.map_or(self.gateway.name(), |set| set.name());
+        reference.name == name && reference.is(GROUP, kind) && reference.namespace_or(local) == namespace
+    }
+
+    pub(super) fn shares_gateway_with(&self, other: &Self) -> bool {
+        std::ptr::eq(self.gateway, other.gateway)
+    }
+}
+
+fn addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
+    let mut addresses = Vec::new();
+    for address in &gateway.spec.addresses {
+        match address.value.as_deref().map(str::parse).transpose() {
+            Ok(value) if address.r#type == "IPAddress" => addresses.push(value),
+            _ => {
+                let message = format!("Addresses must be of type IPAddress, not {}", address.r#type);
+                return Err(Fault::new("UnsupportedAddress", message));
+            }
+        }
+    }
+    if addresses.is_empty() {
+        addresses.push(None);
+    }
+    addresses.sort();
+    addresses.dedup();
+    Ok(addresses)
+}

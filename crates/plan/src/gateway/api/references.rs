@@ -1,0 +1,116 @@
+//! Follows references to objects outside of the Gateway API: Services, Namespaces and certificates. One that
+//! crosses namespaces is followed only where a ReferenceGrant allows it, and never tells whether its target exists.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Namespace, Service};
+
+use super::conditions::Fault;
+use super::objects::{GROUP, Namespaces, ObjectRef, ReferenceGrant};
+use crate::gateway::table::{Reference, ReferenceKind};
+use crate::object::selects;
+
+/// The rest of the cluster.
+pub trait Lookup {
+    /// The Service of this name.
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
+    /// The Namespace of this name.
+    fn namespace(&self, name: &str) -> Option<Arc<Namespace>>;
+}
+
+/// Whether gateways can use a certificate for a purpose; `None` if they do not have it.
+pub type Validity<'a> = &'a dyn Fn(&Reference, Purpose) -> Option<bool>;
+
+/// What a certificate is referred to for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// To prove who the gateway is: a Secret with `tls.crt` and `tls.key`.
+    Identity,
+    /// To verify others: a ConfigMap or Secret with `ca.crt`.
+    Authority,
+}
+
+/// The object that holds a reference.
+#[derive(Clone, Copy)]
+pub(super) struct Referrer<'a> {
+    pub(super) kind: &'static str,
+    pub(super) namespace: &'a str,
+}
+
+/// The reasons under which one field's faults are reported.
+#[derive(Clone, Copy)]
+pub(super) struct Reasons {
+    pub(super) wrong_kind: &'static str,
+    pub(super) invalid: &'static str,
+}
+
+/// Follows references, and notes the certificates that they may have.
+pub(super) struct Resolver<'a> {
+    pub(super) lookup: &'a dyn Lookup,
+    pub(super) validity: Validity<'a>,
+    pub(super) grants: &'a [Arc<ReferenceGrant>],
+    pub(super) certificates: BTreeSet<Reference>,
+}
+
+impl Resolver<'_> {
+    /// The certificate that `to` names, if `from` may use it and it is valid.
+    pub(super) fn certificate(
+        &mut self,
+        from: Referrer<'_>,
+        to: &ObjectRef,
+        purpose: Purpose,
+        reasons: Reasons,
+    ) -> Result<Reference, Fault> {
+        self.authorize(from, to)?;
+        let kind = match (to.group.as_str(), to.kind.as_str(), purpose) {
+            ("", "Secret", _) => ReferenceKind::Secret,
+            ("", "ConfigMap", Purpose::Authority) => ReferenceKind::ConfigMap,
+            (group, kind, _) => {
+                let message = format!("A certificate cannot be read from kind {kind} of group {group:?}");
+                return Err(Fault::new(reasons.wrong_kind, message));
+            }
+        };
+        let namespace = to.namespace_or(from.namespace).to_owned();
+        let reference = Reference { kind, namespace, name: to.name.clone() };
+        self.certificates.insert(reference.clone());
+        let problem = match ((self.validity)(&reference, purpose), purpose) {
+            (Some(true), _) => return Ok(reference),
+            (Some(false), Purpose::Identity) => "has no certificate in tls.crt with its key in tls.key",
+            (Some(false), Purpose::Authority) => "has no certificate in ca.crt",
+            (None, _) => "was not found",
+        };
+        Err(Fault::new(reasons.invalid, format!("{} {}/{} {problem}", to.kind, reference.namespace, to.name)))
+    }
+
+    /// Refuses a reference into another namespace that has no ReferenceGrant for it.
+    pub(super) fn authorize(&self, from: Referrer<'_>, to: &ObjectRef) -> Result<(), Fault> {
+        let namespace = to.namespace_or(from.namespace);
+        let is_source = |it: &ObjectRef| it.is(GROUP, from.kind) && it.namespace_or("") == from.namespace;
+        let is_target =
+            |it: &ObjectRef| it.is(&to.group, &to.kind) && (it.name.is_empty() || it.name == to.name);
+        let allows = |grant: &Arc<ReferenceGrant>| {
+            grant.namespace() == namespace
+                && grant.spec.from.iter().any(is_source)
+                && grant.spec.to.iter().any(is_target)
+        };
+        if namespace == from.namespace || self.grants.iter().any(allows) {
+            return Ok(());
+        }
+        let message =
+            format!("No ReferenceGrant allows the reference to {} {namespace}/{}", to.kind, to.name);
+        Err(Fault::new("RefNotPermitted", message))
+    }
+
+    /// Whether an object in `own` that allows these namespaces allows `other`.
+    pub(super) fn allows(&self, allowed: &Namespaces, own: &str, other: &str) -> bool {
+        match (allowed.from.as_str(), &allowed.selector) {
+            ("All", _) => true,
+            ("Same", _) => own == other,
+            ("Selector", Some(selector)) => {
+                self.lookup.namespace(other).is_some_and(|it| selects(selector, it.metadata.labels.as_ref()))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Attaches routes to listeners, and translates their rules. HTTPRoutes, GRPCRoutes and TLSRoutes all take this one
+//! way: each kind only lacks some fields.
+
+use std::sync::Arc;
+
+use super::backends::{self, Policies};
+use super::conditions::Fault;
+use super::listeners::ResolvedListener;
+use super::matches::{self, Precedence};
+use super::objects::{FilterSpec, MatchSpec, Object, ObjectRef, Objects, RouteSpec, RuleSpec};
+use super::parents::Parent;
+use super::references::{Referrer, Resolver};
+use super::{filters, hosts};
+use crate::action::Kind;
+use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, ServicePort, Source};
+
+/// What the share of a backend gets that leads nowhere.
+const NO_BACKEND: u16 = 500;
+
+/// A route of any kind.
+pub(super) struct ResolvedRoute<'a> {
+    pub(super) kind: Kind,
+    pub(super) source: Source,
+    pub(super) object: &'a Object<RouteSpec>,
+    /// Its host names; [`Host::Any`] where it has none.
+    pub(super) hosts: Vec<Host>,
+    /// One for each reference to a parent of ours.
+    pub(super) attachments: Vec<Attachment<'a>>,
+}
+
+/// What came of one of a route's `parentRefs`.
+pub(super) struct Attachment<'a> {
+    pub(super) reference: &'a ObjectRef,
+    /// Indexes of the listeners, or why there are none.
+    pub(super) listeners: Result<Vec<usize>, Fault>,
+    pub(super) rules: Rules,
+}
+
+/// A route's rules at one Gateway.
+#[derive(Default)]
+pub(super) struct Rules {
+    /// One for each match, in the route's order.
+    pub(super) entries: Vec<(Matcher, Precedence, Arc<Rule>)>,
+    /// The first reference that leads nowhere.
+    pub(super) unresolved: Option<Fault>,
+    /// Why the first rule that was left out was.
+    pub(super) dropped: Option<Fault>,
+}
+
+/// All routes, the oldest first, not attached yet.
+pub(super) fn collect(objects: &Objects) -> Vec<ResolvedRoute<'_>> {
+    let http = objects.http_routes.iter().map(|route| ResolvedRoute::new(&**route));
+    let grpc = objects.grpc_routes.iter().map(|route| ResolvedRoute::new(&**route));
+    let tls = objects.tls_routes.iter().map(|route| ResolvedRoute::new(&**route));
+    let mut routes: Vec<_> = http.chain(grpc).chain(tls).collect();
+    routes.sort_by_key(|route| route.object.seniority());
+    routes
+}
+
+impl<'a> ResolvedRoute<'a> {
+    fn new<K: k8s_openapi::Resource + std::ops::Deref<Target = Object<RouteSpec>>>(object: &'a K) -> Self {
+        let source = Source {
+            kind: K::KIND,
+            namespace: object.namespace().to_owned(),
+            name: object.name().to_owned(),
+        };
+        let mut hosts: Vec<_> = object.spec.hostnames.iter().map(|name| hosts::parse(Some(name))).collect();
+        if hosts.is_empty() {
+            hosts.push(Host::Any);
+        }
+        Self { kind: Kind::of::<K>(), source, object, hosts, attachments: Vec::new() }
+    }
+
+    /// Follows its `parentRefs`. Those that name no parent of ours are some other controller's.
+    pub(super) fn attach(
+        &mut self,
+        parents: &[Parent<'a>],
+        listeners: &[ResolvedListener<'_>],
+        policies: &mut Policies<'a>,
+        resolver: &mut Resolver<'_>,
+    ) {
+        for reference in &self.object.spec.parent_refs {
+            let is_named = |parent: &Parent<'_>| parent.is_named(reference, self.object.namespace());
+            let Some(index) = parents.iter().position(is_named) else { continue };
+            let parent = &parents[index];
+            let own = listeners.iter().enumerate().filter(|(_, listener)| listener.parent == index);
+            let mut chosen = self.choose(own.collect(), reference, parent, resolver);
+            // A route that is not attached gives no policy an ancestor, and has no certificate copied.
+            let policies = Some(&mut *policies).filter(|_| chosen.is_ok() && self.source.kind != "TLSRoute");
+            let translator =
+                RuleTranslator { source: &self.source, parent, policies, resolver, rules: Rules::default() };
+            let mut rules = translator.translate(&self.object.spec.rules);
+            if let Some(fault) = rules.dropped.take_if(|_| rules.entries.is_empty()) {
+                chosen = chosen.and(Err(fault));
+            }
+            self.attachments.push(Attachment { reference, listeners: chosen, rules });
+        }
+    }
+
+    /// Narrows a parent's listeners down. The step that leaves none gives the reason.
+    fn choose(
+        &self,
+        mut listeners: Vec<(usize, &ResolvedListener<'_>)>,
+        reference: &ObjectRef,
+        parent: &Parent<'_>,
+        resolver: &Resolver<'_>,
+    ) -> Result<Vec<usize>, Fault> {
+        let mut narrow = |is_kept: &dyn Fn(&ResolvedListener<'_>) -> bool, reason, message| {
+            listeners.retain(|(_, listener)| is_kept(listener));
+            if listeners.is_empty() { Err(Fault::new(reason, message)) } else { Ok(()) }
+        };
+        let is_named = |listener: &ResolvedListener<'_>| {
+            reference.section_name.as_ref().is_none_or(|name| *name == listener.spec.name)
+                && reference.port.is_none_or(|port| port == listener.spec.port)
+        };
+        let allows = |listener: &ResolvedListener<'_>| {
+            let namespaces = &listener.spec.allowed_routes.namespaces;
+            listener.kinds.contains(&self.source.kind)
+                && resolver.allows(namespaces, parent.referrer().namespace, &self.source.namespace)
+        };
+        let shares_host = |listener: &ResolvedListener<'_>| {
+            self.hosts.iter().any(|host| hosts::intersection(host, &listener.host).is_some())
+        };
+        narrow(&|_| true, "NoMatchingParent", "The parent is not accepted")?;
+        narrow(&is_named, "NoMatchingParent", "The parent has no listener of that name and port")?;
+        narrow(
+            &allows,
+            "NotAllowedByListeners",
+            "No listener allows routes of this kind from this namespace",
+        )?;
+        narrow(&shares_host, "NoMatchingListenerHostname", "No listener has one of the route's host names")?;
+        Ok(listeners.into_iter().map(|(index, _)| index).collect())
+    }
+}
+
+struct RuleTranslator<'a, 'b, 'c> {
+    source: &'b Source,
+    parent: &'b Parent<'a>,
+    policies: Option<&'b mut Policies<'a>>,
+    resolver: &'b mut Resolver<'c>,
+    rules: Rules,
+}
+
+impl RuleTranslator<'_, '_, '_> {
+    fn translate(mut self, specs: &[RuleSpec]) -> Rules {
+        for (index, spec) in specs.iter().enumerate() {
+            if let Err(fault) = self.add(spec) {
+                // The specification prescribes the first two words.
+                let message = format!("Dropped Rule {index}: {}", fault.message);
+                self.rules.dropped.get_or_insert(Fault { message, ..fault });
+            }
+        }
+        self.rules
+    }
+
+    fn add(&mut self, spec: &RuleSpec) -> Result<(), Fault> {
+        let everything = [MatchSpec::default()];
+        let matches = if spec.matches.is_empty() { &everything } else { spec.matches.as_slice() };
+        let matches: Vec<_> = matches.iter().map(matches::translate).collect::<Result<_, _>>()?;
+        let mut rule = Rule {
+            source: self.source.clone(),
+            timeouts: filters::timeouts(&spec.timeouts),
+            ..Rule::default()
+        };
+        // Without backends the rule answers with an error, as it must where a filter cannot be applied.
+        if let Some(filters) = self.filters(&spec.filters)? {
+            rule.filters = filters;
+            for backend in &spec.backend_refs {
+                let filters = self.filters(&backend.filters)?;
+                let target = self.target(&backend.target).filter(|_| filters.is_some());
+                let (weight, filters) = (backend.weight, filters.unwrap_or_default());
+                rule.backends.push(Backend { weight, target: target.ok_or(NO_BACKEND), filters });
+            }
+        }
+        let rule = Arc::new(rule);
+        self.rules
+            .entries
+            .extend(matches.into_iter().map(|(matcher, rank)| (matcher, rank, Arc::clone(&rule))));
+        Ok(())
+    }
+
+    /// `None` if the gateway lacks one of them: it might be what keeps strangers out. A mirror that leads nowhere is
+    /// left out.
+    fn filters(&mut self, specs: &[FilterSpec]) -> Result<Option<Vec<Filter>>, Fault> {
+        let mut filters = Vec::new();
+        for spec in specs {
+            if let Some(mirror) = &spec.request_mirror {
+                let percent = (mirror.percent.unwrap_or(100), 100);
+                let (numerator, denominator) =
+                    mirror.fraction.as_ref().map_or(percent, |it| (it.numerator, it.denominator));
+                let target = self.target(&mirror.backend_ref);
+                filters.extend(target.map(|target| Filter::Mirror { target, numerator, denominator }));
+            } else if let Some(filter) = filters::translate(spec)? {
+                filters.push(filter);
+            } else {
+                let message = format!("Coracle's gateway has no filters of type {}", spec.r#type);
+                self.rules.unresolved.get_or_insert(Fault::new("InvalidKind", message));
+                return Ok(None);
+            }
+        }
+        Ok(Some(filters))
+    }
+
+    fn target(&mut self, to: &ObjectRef) -> Option<ServicePort> {
+        let from = Referrer { kind: self.source.kind, namespace: &self.source.namespace };
+        let target = backends::service_port(from, to, self.resolver).and_then(|(target, service)| {
+            match &mut self.policies {
+                Some(policies) => policies.apply(target, &service, self.parent, self.resolver),
+                None => Ok(Some(target)),
+            }
+        });
+        target.unwrap_or_else(|fault| {
+            self.rules.unresolved.get_or_insert(fault);
+            None
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! Reads the notation of `definitions.txt`, which its head explains, into OpenAPI schemas. The text is part of the
+//! program, so a fault in it is a bug: it yields a schema that the API server and the tests refuse.
+
+use std::collections::HashMap;
+
+use serde_json::{Map, Value, json};
+
+/// What the text abbreviates. An expansion may use those that follow it.
+const ABBREVIATIONS: [(&str, &str); 4] = [
+    ("<domain>", r"<label>(\.<label>)*"),
+    ("<label>", "[a-z0-9]([-a-z0-9]*[a-z0-9])?"),
+    ("<key>", "([A-Za-z0-9][-A-Za-z0-9_.]{0,61})?[A-Za-z0-9]"),
+    (
+        "<replaces prefix>",
+        "has(f.urlRewrite) && has(f.urlRewrite.path) && has(f.urlRewrite.path.replacePrefixMatch) || \
+         has(f.requestRedirect) && has(f.requestRedirect.path) && has(f.requestRedirect.path.replacePrefixMatch)",
+    ),
+];
+
+/// Schemas by the names of their types.
+pub(super) type Types = HashMap<String, Value>;
+
+/// Every type of a text.
+pub(super) fn parse(text: &str) -> Types {
+    let text = expand(text);
+    let (mut types, mut current) = (Types::new(), "");
+    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (name, rest) = line.trim_start().split_once(' ').unwrap_or_default();
+        if !line.starts_with(' ') {
+            types.insert(name.to_owned(), schema(rest, &types));
+            current = name;
+        } else if let Some(mut extended) = types.remove(current) {
+            extend(&mut extended, name, rest, &types);
+            types.insert(current.to_owned(), extended);
+        }
+    }
+    types
+}
+
+fn expand(text: &str) -> String {
+    let mut text = text.replace("\\\n    ", "");
+    for (short, long) in ABBREVIATIONS {
+        text = text.replace(short, long);
+    }
+    for type_ in ["Accepted", "Programmed"] {
+        let pending = json!({
+            "type": type_, "status": "Unknown", "reason": "Pending", "message": "No controller has seen it yet",
+            "lastTransitionTime": "1970-01-01T00:00:00Z",
+        });
+        text = text.replace(&format!("<pending {type_}>"), &pending.to_string());
+    }
+    text
+}
+
+/// Applies an indented line, whose first word is `name`.
+fn extend(extended: &mut Value, name: &str, rest: &str, types: &Types) {
+    match name {
+        "?" => {
+            let (rule, message) = rest.split_once(" => ").unwrap_or_default();
+            add(&mut extended["x-kubernetes-validations"], json!({ "rule": rule, "message": message }));
+        }
+        "+" => {
+            for (keyword, value) in serde_json::from_str::<Map<_, _>>(rest).unwrap_or_default() {
+                extended[keyword] = value;
+            }
+        }
+        _ => {
+            if let Some(required) = name.strip_suffix('!') {
+                add(&mut extended["required"], required.into());
+            }
+            extended["properties"][name.trim_end_matches('!')] = schema(rest, types);
+        }
+    }
+}
+
+/// Adds to a list, which is made if there is none, what it does not have yet.
+fn add(list: &mut Value, item: Value) {
+    match list {
+        Value::Array(items) if items.contains(&item) => {}
+        Value::Array(items) => items.push(item),
+        _ => *list = json!([item]),
+    }
+}
+
+/// The schema of `TYPE WORDS = DEFAULT # DESCRIPTION`.
+fn schema(text: &str, types: &Types) -> Value {
+    let (text, description) = text.split_once(" # ").unwrap_or((text, ""));
+    let (text, default) = text.split_once(" = ").unwrap_or((text, ""));
+    let mut words = text.split(' ');
+    let mut schema = of_type(words.next().unwrap_or_default(), types);
+    words.for_each(|word| narrow(&mut schema, word));
+    if !default.is_empty() {
+        schema["default"] = serde_json::from_str(default).unwrap_or_default();
+    }
+    if !description.is_empty() {
+        schema["description"] = description.into();
+    }
+    schema
+}
+
+fn of_type(name: &str, types: &Types) -> Value {
+    let inner = || of_type(name.trim_matches(['[', ']', '{', '}']), types);
+    match name {
+        "string" | "boolean" | "integer" | "object" => json!({ "type": name }),
+        "int32" | "int64" => json!({ "type": "integer", "format": name }),
+        _ if name.starts_with('[') => {
+            json!({ "type": "array", "items": inner(), "x-kubernetes-list-type": "atomic" })
+        }
+        _ if name.starts_with('{') => json!({ "type": "object", "additionalProperties": inner() }),
+        _ => types.get(name).cloned().unwrap_or_default(),
+    }
+}
+
+fn narrow(schema: &mut Value, word: &str) {
+    if let Some(pattern) = word.strip_prefix('~') {
+        schema["pattern"] = pattern.into();
+    } else if let Some(format) = word.strip_prefix("format:") {
+        schema["format"] = format.into();
+    } else if let Some(key) = word.strip_prefix("by:") {
+        schema["x-kubernetes-list-type"] = "map".into();
+        schema["x-kubernetes-list-map-keys"] = json!([key]);
+    } else if word == "set" {
+        schema["x-kubernetes-list-type"] = "set".into();
+    } else if let Some((least, most)) = word.split_once("..") {
+        let keywords = match schema["type"].as_str() {
+            Some("string") => ["minLength", "maxLength"],
+            Some("array") => ["minItems", "maxItems"],
+            Some("object") => ["minProperties", "maxProperties"],
+            _ => ["minimum", "maximum"],
+        };
+        for (keyword, bound) in keywords.into_iter().zip([least, most]) {
+            if let Ok(bound) = bound.parse::<u32>() {
+                schema[keyword] = bound.into();
+            }
+        }
+    } else {
+        let value = |text: &str| text.parse::<u32>().map_or_else(|_| json!(text), Value::from);
+        schema["enum"] = word.split('|').map(value).collect();
+    }
+}

@@ -1,0 +1,78 @@
+//! The statuses of the Gateway API's objects. One is written only where it differs from what the object has; the
+//! times of unchanged conditions, and all that other controllers have written, stay as they are.
+
+mod gateways;
+mod patch;
+
+use serde_json::{Value, json};
+
+use super::conditions::{because, unless};
+use super::objects::{BackendTlsPolicy, GROUP, GatewayClass};
+use super::parents::class_refusal;
+use super::routes::Attachment;
+use super::translation::Translation;
+use crate::action::Kind;
+use crate::gateway::CONTROLLER;
+use crate::gateway::nodes::GatewayNode;
+pub use patch::{StatusPatch, plan};
+
+/// What a GatewayClass of ours reports, by the names of the conformance suite, in alphabetical order.
+const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
+    GatewayAddressEmpty GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation \
+    GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation \
+    GatewayHTTPSListenerDetectMisdirectedRequests GatewayPort8080 GatewayStaticAddresses HTTPRoute \
+    HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode \
+    HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteBackendRequestHeaderModification \
+    HTTPRouteBackendTimeout HTTPRouteCORS HTTPRouteDestinationPortMatching HTTPRouteHostRewrite \
+    HTTPRouteMethodMatching HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect \
+    HTTPRoutePathRewrite HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror \
+    HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout \
+    HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TLSRoute \
+    TLSRouteModeMixed TLSRouteModeTerminate";
+
+/// Entries that a route's `status.parents` may have; further ones of ours are left out.
+const PARENTS_MAX: usize = 32;
+/// The same for a policy's `status.ancestors`.
+const ANCESTORS_MAX: usize = 16;
+
+/// What a GatewayClass lacks, if it is ours.
+#[must_use]
+pub fn of_class(class: &GatewayClass) -> Option<StatusPatch> {
+    let features: Vec<_> = FEATURES.split(' ').map(|name| json!({ "name": name })).collect();
+    let status = json!({ "conditions": [unless("Accepted", class_refusal(class).as_ref())], "supportedFeatures": features });
+    StatusPatch::of_owned(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
+}
+
+/// What Gateways, ListenerSets, routes and policies lack.
+#[must_use]
+pub fn of_objects(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<StatusPatch> {
+    let parents = (0..translation.parents.len()).map(|index| gateways::of_parent(translation, index, nodes));
+    let routes = translation.routes.iter().map(|route| {
+        let entries = route.attachments.iter().map(parent_entry).collect();
+        StatusPatch::of_shared(route.kind.clone(), route.object, ("parents", PARENTS_MAX), entries)
+    });
+    let policies = translation.policies.all.iter().map(|policy| {
+        let entries = policy.ancestors.iter().map(|((namespace, name), ancestor)| {
+            json!({
+                "ancestorRef": { "group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name },
+                "controllerName": CONTROLLER,
+                "conditions": [
+                    unless("Accepted", ancestor.refusal.as_ref()),
+                    unless("ResolvedRefs", ancestor.unresolved.as_ref()),
+                ],
+            })
+        });
+        let list = ("ancestors", ANCESTORS_MAX);
+        StatusPatch::of_shared(Kind::of::<BackendTlsPolicy>(), policy.object, list, entries.collect())
+    });
+    parents.chain(routes).chain(policies).flatten().collect()
+}
+
+fn parent_entry(attachment: &Attachment<'_>) -> Value {
+    let Attachment { reference, listeners, rules } = attachment;
+    let mut conditions =
+        vec![unless("Accepted", listeners.as_ref().err()), unless("ResolvedRefs", rules.unresolved.as_ref())];
+    let dropped = rules.dropped.as_ref().filter(|_| listeners.is_ok());
+    conditions.extend(dropped.map(|fault| because("PartiallyInvalid", fault)));
+    json!({ "parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions })
+}

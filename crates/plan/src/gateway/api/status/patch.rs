@@ -1,0 +1,122 @@
+//! From the status that an object should have to the write that gives it that, if one is needed.
+
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::{Value, json};
+
+use crate::action::{Action, Kind, Patch, Plan, Target, Write, WrittenPart};
+use crate::gateway::CONTROLLER;
+use crate::gateway::api::objects::Object;
+
+/// The fields that tell the entries of a status' lists apart.
+const ENTRY_KEYS: [&str; 3] = ["name", "parentRef", "ancestorRef"];
+/// The types of conditions that are ours to remove; those of other types are somebody else's and stay.
+const CONDITION_TYPES: &str = "Accepted Conflicted InsecureFrontendValidationMode OverlappingTLSConfig PartiallyInvalid Programmed ResolvedRefs";
+const TIME: &str = "lastTransitionTime";
+
+/// A status that differs from the one that its object has. Conditions that change have no time yet.
+#[derive(Debug, Clone)]
+pub struct StatusPatch {
+    target: Target,
+    resource_version: Option<String>,
+    status: Value,
+}
+
+/// Writes the statuses, each on condition that its object is still the one that it was made for.
+#[must_use]
+pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
+    let write = |patch: &StatusPatch| {
+        let mut status = patch.status.clone();
+        fill_times(&mut status, &json!(Time(now)));
+        let body = json!({ "metadata": { "resourceVersion": patch.resource_version }, "status": status });
+        Write::Patch { target: patch.target.clone(), part: WrittenPart::Status, patch: Patch::Merge(body) }
+    };
+    Plan { actions: vec![Action::Batch(patches.iter().map(write).collect())], ..Plan::default() }
+}
+
+impl StatusPatch {
+    /// For an object whose status is ours alone.
+    pub(super) fn of_owned<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
+        let generation = object.metadata.generation;
+        carry_over(&mut status, &object.status, generation);
+        for listener in status.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
+            let old = items(&object.status["listeners"]).iter().find(|old| is_same_entry(old, listener));
+            carry_over(listener, old.unwrap_or(&Value::Null), generation);
+        }
+        Self::if_changed(kind, object, status)
+    }
+
+    /// For an object whose status is a list in which each controller has entries. All keep their places, or two
+    /// controllers would reorder the list for ever.
+    pub(super) fn of_shared<S>(
+        kind: Kind,
+        object: &Object<S>,
+        (list, entries_max): (&str, usize),
+        mut ours: Vec<Value>,
+    ) -> Option<Self> {
+        let old_entries = items(&object.status[list]);
+        let is_ours = |entry: &Value| entry["controllerName"] == CONTROLLER;
+        for entry in &mut ours {
+            let old = old_entries.iter().find(|old| is_ours(old) && is_same_entry(old, entry));
+            carry_over(entry, old.unwrap_or(&Value::Null), object.metadata.generation);
+        }
+        let mut entries = Vec::new();
+        for old in old_entries {
+            if !is_ours(old) {
+                entries.push(old.clone());
+            } else if let Some(position) = ours.iter().position(|entry| is_same_entry(old, entry)) {
+                entries.push(ours.remove(position));
+            }
+        }
+        entries.append(&mut ours);
+        entries.truncate(entries_max);
+        Self::if_changed(kind, object, json!({ list: entries }))
+    }
+
+    fn if_changed<S>(kind: Kind, object: &Object<S>, status: Value) -> Option<Self> {
+        // An absent field counts as an empty one, so objects of other controllers are never written.
+        let is_there = |(field, value): (&String, &Value)| match object.status.get(field) {
+            Some(old) => old == value,
+            None => *value == 0 || value.as_array().is_some_and(Vec::is_empty),
+        };
+        if status.as_object()?.iter().all(is_there) {
+            return None;
+        }
+        let target =
+            Target { kind, namespace: object.metadata.namespace.clone(), name: object.name().to_owned() };
+        Some(Self { target, resource_version: object.metadata.resource_version.clone(), status })
+    }
+}
+
+/// Completes the conditions of `new`: the generation, the times of those that stay, and those of others.
+fn carry_over(new: &mut Value, old: &Value, generation: Option<i64>) {
+    let Some(conditions) = new["conditions"].as_array_mut() else { return };
+    let old = items(&old["conditions"]);
+    for condition in conditions.iter_mut() {
+        let same =
+            old.iter().find(|old| old["type"] == condition["type"] && old["status"] == condition["status"]);
+        condition[TIME] = same.map_or(Value::Null, |old| old[TIME].clone());
+        condition["observedGeneration"] = generation.unwrap_or_default().into();
+    }
+    let is_foreign = |old: &&Value| CONDITION_TYPES.split(' ').all(|type_| old["type"] != type_);
+    conditions.extend(old.iter().filter(is_foreign).cloned());
+}
+
+fn fill_times(value: &mut Value, now: &Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| fill_times(item, now)),
+        Value::Object(fields) => match fields.get_mut(TIME) {
+            Some(time @ Value::Null) => time.clone_from(now),
+            _ => fields.values_mut().for_each(|field| fill_times(field, now)),
+        },
+        _ => {}
+    }
+}
+
+fn is_same_entry(a: &Value, b: &Value) -> bool {
+    ENTRY_KEYS.iter().all(|key| a[key] == b[key])
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}

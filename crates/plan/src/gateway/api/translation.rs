@@ -1,0 +1,122 @@
+//! [`Translation`]: parents, then listeners, then routes and their policies; and from these the table's listeners.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::backends::Policies;
+use super::hosts;
+use super::listeners::{self, ResolvedListener};
+use super::objects::Objects;
+use super::parents::{self, Parent};
+use super::references::{Lookup, Resolver, Validity};
+use super::routes::{self, ResolvedRoute, Rules};
+use crate::gateway::table::{Host, Listener, Protocol, Reference, Route, ServerTls, TlsRoute};
+
+/// What the objects of the Gateway API mean for Coracle.
+pub struct Translation<'a> {
+    pub(super) parents: Vec<Parent<'a>>,
+    pub(super) listeners: Vec<ResolvedListener<'a>>,
+    pub(super) routes: Vec<ResolvedRoute<'a>>,
+    pub(super) policies: Policies<'a>,
+    /// For each listener its routes, the oldest first: their indexes, and those of their attachments.
+    pub(super) attached: Vec<Vec<(usize, usize)>>,
+    certificates: BTreeSet<Reference>,
+}
+
+impl<'a> Translation<'a> {
+    /// Resolves every reference and every conflict.
+    #[must_use]
+    pub fn new(objects: &'a Objects, lookup: &dyn Lookup, validity: Validity<'_>) -> Self {
+        let mut resolver =
+            Resolver { lookup, validity, grants: &objects.grants, certificates: BTreeSet::new() };
+        let parents = parents::collect(objects, &mut resolver);
+        let listeners = listeners::collect(&parents, &mut resolver);
+        let (mut routes, mut policies) = (routes::collect(objects), Policies::new(objects));
+        let mut attached = vec![Vec::new(); listeners.len()];
+        for (index, route) in routes.iter_mut().enumerate() {
+            route.attach(&parents, &listeners, &mut policies, &mut resolver);
+            for (position, attachment) in route.attachments.iter().enumerate() {
+                for &listener in attachment.listeners.iter().flatten() {
+                    // Several references of a route may lead to the same listener.
+                    if attached[listener].last().is_none_or(|(last, _)| *last != index) {
+                        attached[listener].push((index, position));
+                    }
+                }
+            }
+        }
+        Self { parents, listeners, routes, policies, attached, certificates: resolver.certificates }
+    }
+
+    /// The Secrets and ConfigMaps that gateways need and may have, whether they exist or not.
+    #[must_use]
+    pub fn certificates(&self) -> &BTreeSet<Reference> {
+        &self.certificates
+    }
+
+    /// The listeners of the routing table.
+    #[must_use]
+    pub fn listeners(&self) -> Vec<Listener> {
+        let mut merged: BTreeMap<(Option<IpAddr>, u16, &Host), Vec<usize>> = BTreeMap::new();
+        for (index, listener) in
+            self.listeners.iter().enumerate().filter(|(_, listener)| listener.is_served())
+        {
+            for &address in &self.parents[listener.parent].addresses {
+                merged.entry((address, listener.spec.port, &listener.host)).or_default().push(index);
+            }
+        }
+        let listener = |((address, port, host), members): ((_, _, &Host), Vec<usize>)| Listener {
+            address,
+            port,
+            host: host.clone(),
+            protocol: self.protocol(host, &members),
+        };
+        merged.into_iter().map(listener).collect()
+    }
+
+    /// Of listeners that are merged; there is one at least.
+    fn protocol(&self, host: &Host, members: &[usize]) -> Protocol {
+        let routes = self.ordered_routes(host, members);
+        let tls = members.iter().filter_map(|&index| self.listeners[index].tls.clone()).reduce(merge_tls);
+        if members.iter().any(|&index| self.listeners[index].spec.protocol == "TLS") {
+            let routes = routes.into_iter().map(|Route { host, rule, .. }| TlsRoute { host, rule });
+            return Protocol::Tls(tls, routes.collect());
+        }
+        match tls {
+            Some(tls) => Protocol::Https(tls, routes),
+            None => Protocol::Http(routes),
+        }
+    }
+
+    /// By the route's own host name, then by the match, then by the route's age, then in the route's order.
+    fn ordered_routes(&self, listener_host: &Host, members: &[usize]) -> Vec<Route> {
+        let mut attached: Vec<_> = members.iter().flat_map(|&index| &self.attached[index]).collect();
+        attached.sort();
+        attached.dedup_by_key(|(route, _)| *route);
+        let mut ranked = Vec::new();
+        for &(route, attachment) in attached {
+            let route = &self.routes[route];
+            let Rules { entries, .. } = &route.attachments[attachment].rules;
+            for own in &route.hosts {
+                let Some(host) = hosts::intersection(own, listener_host) else { continue };
+                ranked.extend(entries.iter().map(|(matcher, precedence, rule)| {
+                    let route =
+                        Route { host: host.clone(), matcher: matcher.clone(), rule: Arc::clone(rule) };
+                    (Reverse((hosts::specificity(own), *precedence)), route)
+                }));
+            }
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, route)| route).collect()
+    }
+}
+
+fn merge_tls(mut merged: ServerTls, other: ServerTls) -> ServerTls {
+    for certificate in other.certificates {
+        if !merged.certificates.contains(&certificate) {
+            merged.certificates.push(certificate);
+        }
+    }
+    merged
+}

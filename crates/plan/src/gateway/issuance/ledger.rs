@@ -1,0 +1,146 @@
+//! The orders that were placed at an ACME server, and when the next may be. An order is recorded before it is
+//! placed, so neither a restart nor another leader forgets it. The limits are those of letsencrypt.org/docs/rate-limits,
+//! counted in sliding windows, which is stricter than its token buckets.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+const HOUR_S: i64 = 60 * 60;
+const WEEK_S: i64 = 7 * 24 * HOUR_S;
+
+/// So many orders in so many seconds, and what they are called in an event.
+struct Limit(usize, i64, &'static str);
+
+const ORDERS: Limit = Limit(300, 3 * HOUR_S, "orders of the account");
+const FAILURES_PER_HOST: Limit = Limit(5, HOUR_S, "failures for one host");
+const CERTIFICATES_PER_SET: Limit = Limit(5, WEEK_S, "certificates for these very hosts");
+/// Renewals are exempt.
+const CERTIFICATES_PER_DOMAIN: Limit = Limit(50, WEEK_S, "new certificates for one domain");
+
+/// The pause after a first failure for some hosts, in seconds; it doubles with each further one.
+const BACKOFF_S_MIN: i64 = 60;
+/// The longest such pause. Let's Encrypt forgives one failure a day, so at this pace it never suspends a name.
+const BACKOFF_S_MAX: i64 = 24 * HOUR_S;
+/// Of the ledger as JSON, which must fit a Secret; beyond it orders wait until old ones have been forgotten.
+const LEDGER_BYTES_MAX: usize = 900_000;
+
+/// The orders of one account that still count, the oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Ledger(Vec<Entry>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    /// In Unix seconds: when it ended, or else when it began.
+    at: i64,
+    hosts: BTreeSet<String>,
+    is_renewal: bool,
+    /// `None` for one whose end nobody saw, which counts both as failed and as issued.
+    is_issued: Option<bool>,
+    /// The orders for these hosts that have failed in a row, this one included.
+    failures: u32,
+    /// Not before this may they be ordered again.
+    retry_at: i64,
+}
+
+/// Why an order has to wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hold {
+    /// Until when.
+    pub until: Timestamp,
+    /// What there have been too many of.
+    pub cause: &'static str,
+}
+
+impl Ledger {
+    /// What keeps these hosts from being ordered now; of several things, the one that lasts longest.
+    #[must_use]
+    pub fn hold(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<Hold> {
+        let is_full = self.to_json().len() > LEDGER_BYTES_MAX;
+        let mut holds = vec![
+            self.0.first().filter(|_| is_full).map(|oldest| (oldest.at + WEEK_S, "orders this week")),
+            self.latest(hosts).map(|latest| (latest.retry_at, "failures")),
+            self.exceeded(&ORDERS, |_| true),
+            self.exceeded(&CERTIFICATES_PER_SET, |it| it.is_issued != Some(false) && it.hosts == *hosts),
+        ];
+        for host in hosts {
+            let has_name =
+                |it: &Entry| it.hosts.iter().any(|other| validated_name(other) == validated_name(host));
+            holds.push(self.exceeded(&FAILURES_PER_HOST, |it| it.is_issued != Some(true) && has_name(it)));
+            let is_new_of_domain = |it: &Entry| {
+                it.is_issued != Some(false)
+                    && !it.is_renewal
+                    && it.hosts.iter().any(|other| domain(other) == domain(host))
+            };
+            holds.push(self.exceeded(&CERTIFICATES_PER_DOMAIN, is_new_of_domain).filter(|_| !is_renewal));
+        }
+        let (until, cause) =
+            holds.into_iter().flatten().max().filter(|(until, _)| *until > now.as_second())?;
+        Some(Hold { until: Timestamp::from_second(until).unwrap_or(Timestamp::MAX), cause })
+    }
+
+    /// Records an order that is about to be placed, and forgets those that no longer count. Answers how many for
+    /// these hosts have failed in a row before it.
+    pub fn begin(&mut self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> u32 {
+        let (at, earlier) = (now.as_second(), self.latest(hosts).map_or(0, |latest| latest.failures));
+        self.0.retain(|it| match it.is_issued {
+            // A failure outlives the short windows only as the state of a back-off.
+            Some(false) if it.hosts == *hosts => it.at + ORDERS.1 > at,
+            _ => (it.at + WEEK_S).max(it.retry_at) > at,
+        });
+        let backoff_s = BACKOFF_S_MIN.saturating_mul(2_i64.saturating_pow(earlier)).min(BACKOFF_S_MAX);
+        let (failures, retry_at) = (earlier.saturating_add(1), at + backoff_s);
+        self.0.push(Entry { at, hosts: hosts.clone(), is_renewal, is_issued: None, failures, retry_at });
+        earlier
+    }
+
+    /// Records that the order which began last has brought a certificate.
+    pub fn succeed(&mut self, now: Timestamp) {
+        if let Some(last) = self.0.last_mut() {
+            (last.at, last.is_issued, last.failures, last.retry_at) = (now.as_second(), Some(true), 0, 0);
+        }
+    }
+
+    /// Records that it has failed, and for how many seconds the server wants to be left alone.
+    pub fn fail(&mut self, retry_after_s: u64, now: Timestamp) {
+        if let Some(last) = self.0.last_mut() {
+            let pause_s =
+                (last.retry_at - last.at).max(retry_after_s.try_into().unwrap_or(WEEK_S).min(WEEK_S));
+            (last.at, last.is_issued, last.retry_at) =
+                (now.as_second(), Some(false), now.as_second() + pause_s);
+        }
+    }
+
+    /// As it is stored.
+    #[must_use]
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    fn latest(&self, hosts: &BTreeSet<String>) -> Option<&Entry> {
+        self.0.iter().rfind(|it| it.hosts == *hosts)
+    }
+
+    /// When the window has room for one more of the orders that count.
+    fn exceeded(&self, limit: &Limit, counts: impl Fn(&Entry) -> bool) -> Option<(i64, &'static str)> {
+        let Limit(orders_max, window_s, cause) = *limit;
+        self.0
+            .iter()
+            .rev()
+            .filter(|it| counts(it))
+            .nth(orders_max - 1)
+            .map(|oldest| (oldest.at + window_s, cause))
+    }
+}
+
+fn validated_name(host: &str) -> &str {
+    host.trim_start_matches("*.")
+}
+
+/// The last two labels. Without the Public Suffix List all of `co.uk` is one domain, which errs on the safe side.
+fn domain(host: &str) -> &str {
+    host.rmatch_indices('.').nth(1).map_or(host, |(dot, _)| &host[dot + 1..])
+}

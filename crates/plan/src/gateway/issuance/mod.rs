@@ -1,0 +1,287 @@
+//! Certificates that Ingresses and Gateways ask for by an annotation: which are wanted, when one is due, and the
+//! Secret that holds it. A Secret whose certificate somebody else put there is never written.
+
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ObjectReference, Secret};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sha2::{Digest as _, Sha256};
+
+use super::api::objects::{Gateway, Objects};
+use super::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
+use super::ingress;
+use crate::action::Write;
+use crate::object::{self, annotation};
+pub use ledger::{Hold, Ledger};
+
+/// On an Ingress or a Gateway: `acme` or `cluster`.
+pub const ISSUER: &str = "gateway.coracle.dev/issuer";
+/// On a Secret: who issued its certificate, as [`Authority::id`].
+const ISSUED_BY: &str = "gateway.coracle.dev/issued-by";
+/// On a Secret: the digest of the certificate that Coracle put there. Whoever replaces that takes the Secret over.
+const DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
+/// The domains that the cluster's authority signs for, which exist nowhere else (RFC 6761). Its signature under any
+/// other name would let the author of an Ingress pose as the API server, a node or a webhook.
+const DEVELOPMENT_DOMAINS: [&str; 2] = [".localhost", ".test"];
+/// Names in one certificate (Let's Encrypt's limit); a request for more is refused.
+const HOSTS_MAX: usize = 100;
+/// How long a certificate of the cluster's authority is valid, in seconds.
+pub const CLUSTER_LIFETIME_S: i64 = 90 * 24 * 60 * 60;
+
+/// Who is asked for a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Issuer {
+    /// The cluster's own authority.
+    Cluster,
+    /// The configured ACME server.
+    Acme,
+}
+
+/// An issuer that the controller can ask.
+#[derive(Debug, Clone, Copy)]
+pub struct Authority<'a> {
+    /// Which.
+    pub issuer: Issuer,
+    /// `cluster`, or the URL of ACME's directory. A certificate of another is replaced, such as a staging server's.
+    pub id: &'a str,
+    /// Whether it can be asked for `*.example.com`.
+    pub has_wildcards: bool,
+}
+
+/// A certificate that is asked for.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Request {
+    /// Namespace of the Secret, and of all who ask.
+    pub namespace: String,
+    /// Name of the Secret.
+    pub secret: String,
+    /// The hosts of all who name that Secret.
+    pub hosts: BTreeSet<String>,
+    /// Whom the oldest of them asks; or the value of [`ISSUER`] that is none.
+    pub issuer: Result<Issuer, String>,
+    /// That oldest one, which gets the events.
+    pub regarding: ObjectReference,
+}
+
+/// What a Secret's certificate says: its hosts, when it begins and when it ends.
+pub type Inspected = (Vec<String>, Timestamp, Timestamp);
+
+/// What to do about a [`Request`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Nothing, before this time.
+    Keep(Timestamp),
+    /// Nothing but a warning with this reason and message.
+    Refuse(&'static str, String),
+    /// Get a certificate.
+    Issue {
+        /// Whether it replaces one of this authority for the same names.
+        is_renewal: bool,
+    },
+}
+
+/// What the Ingresses and Gateways that Coracle serves ask for. The annotations of cert-manager and kube-lego count
+/// only where ACME is configured: elsewhere they are meant for somebody else.
+#[must_use]
+pub fn requests(
+    ingresses: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+    objects: &Objects,
+    has_acme: bool,
+) -> Vec<Request> {
+    let mut all = Vec::new();
+    for ingress in ingresses.iter().filter(|it| ingress::is_served(it, classes)) {
+        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let named =
+            entries.filter_map(|tls| Some((tls.secret_name.clone()?, tls.hosts.clone().unwrap_or_default())));
+        all.extend(requests_of(&**ingress, named, has_acme));
+    }
+    for (gateway, _) in objects.our_gateways() {
+        all.extend(requests_of(gateway, secrets_of(gateway), has_acme));
+    }
+    all.sort_by_key(|(created, _)| *created);
+    let mut merged: BTreeMap<(String, String), Request> = BTreeMap::new();
+    for (_, request) in all {
+        let older = merged
+            .entry((request.namespace.clone(), request.secret.clone()))
+            .or_insert_with(|| request.clone());
+        if older.issuer == request.issuer {
+            older.hosts.extend(request.hosts);
+        }
+    }
+    merged.into_values().collect()
+}
+
+/// The Secrets of a Gateway's own namespace that its listeners name, each with that listener's host name.
+fn secrets_of(gateway: &Gateway) -> impl Iterator<Item = (String, Vec<String>)> {
+    let terminating = gateway.spec.listeners.iter().filter(|listener| listener.tls.mode == "Terminate");
+    terminating.filter_map(|listener| {
+        let mut references = listener.tls.certificate_refs.iter();
+        let own = references
+            .find(|it| it.is("", "Secret") && it.namespace_or(gateway.namespace()) == gateway.namespace())?;
+        Some((own.name.clone(), listener.hostname.iter().cloned().collect()))
+    })
+}
+
+fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>>(
+    asker: &K,
+    secrets: impl Iterator<Item = (String, Vec<String>)>,
+    has_acme: bool,
+) -> Vec<(Option<Timestamp>, Request)> {
+    let meta = asker.metadata();
+    let is_conventional = annotation(meta, "kubernetes.io/tls-acme") == Some("true")
+        || annotation(meta, "cert-manager.io/cluster-issuer").is_some();
+    let issuer = match annotation(meta, ISSUER) {
+        _ if object::is_deleting(meta) => return Vec::new(),
+        Some("cluster") => Ok(Issuer::Cluster),
+        Some("acme") => Ok(Issuer::Acme),
+        Some(other) => Err(other.to_owned()),
+        None if is_conventional && has_acme => Ok(Issuer::Acme),
+        None => return Vec::new(),
+    };
+    let regarding = ObjectReference {
+        api_version: Some(K::API_VERSION.to_owned()),
+        kind: Some(K::KIND.to_owned()),
+        namespace: meta.namespace.clone(),
+        name: meta.name.clone(),
+        uid: meta.uid.clone(),
+        ..ObjectReference::default()
+    };
+    let request = |(secret, hosts): (String, Vec<String>)| Request {
+        namespace: meta.namespace.clone().unwrap_or_default(),
+        secret,
+        hosts: hosts.into_iter().collect(),
+        issuer: issuer.clone(),
+        regarding: regarding.clone(),
+    };
+    secrets.map(|named| (meta.creation_timestamp.as_ref().map(|time| time.0), request(named))).collect()
+}
+
+impl Request {
+    /// Decides, for a Secret as it is and the issuer that is asked, if the controller has that one. A certificate is
+    /// renewed when two thirds of its time are over, as Let's Encrypt recommends.
+    #[must_use]
+    pub fn decide(
+        &self,
+        authority: Option<Authority<'_>>,
+        secret: Option<&Secret>,
+        inspect: fn(&[u8]) -> Option<Inspected>,
+        now: Timestamp,
+    ) -> Decision {
+        let authority = match self.check(authority) {
+            Ok(authority) => authority,
+            Err(message) => {
+                return Decision::Refuse(
+                    "CannotIssue",
+                    format!("No certificate for Secret {}: {message}", self.secret),
+                );
+            }
+        };
+        let Some(secret) = secret else { return Decision::Issue { is_renewal: false } };
+        let chain =
+            secret.data.as_ref().and_then(|data| data.get(CERTIFICATE)).map_or(&[][..], |chain| &chain.0);
+        if annotation(&secret.metadata, DIGEST) != Some(&digest(chain)) {
+            let message = format!(
+                "Secret {} has a certificate of somebody else's; delete it to get one issued",
+                self.secret
+            );
+            return Decision::Refuse("SecretNotOwned", message);
+        }
+        let ours = inspect(chain).filter(|_| annotation(&secret.metadata, ISSUED_BY) == Some(authority.id));
+        match ours.filter(|(hosts, ..)| self.hosts.iter().all(|host| hosts.contains(host))) {
+            None => Decision::Issue { is_renewal: false },
+            Some((hosts, begin, end)) => match end - end.duration_since(begin) / 3 {
+                due if now < due => Decision::Keep(due),
+                _ => Decision::Issue { is_renewal: hosts.len() == self.hosts.len() },
+            },
+        }
+    }
+
+    fn check<'a>(&self, authority: Option<Authority<'a>>) -> Result<Authority<'a>, String> {
+        let authority = authority.ok_or_else(|| match &self.issuer {
+            Ok(Issuer::Acme) => "the controllers were started without --acme-directory".to_owned(),
+            Ok(Issuer::Cluster) => {
+                "the controllers do not have the key of the cluster's authority".to_owned()
+            }
+            Err(other) => format!("{ISSUER} must be acme or cluster, not {other:?}"),
+        })?;
+        if self.hosts.is_empty() || self.hosts.len() > HOSTS_MAX {
+            return Err(format!("it must be named for 1 to {HOSTS_MAX} hosts"));
+        }
+        for host in &self.hosts {
+            if authority.issuer == Issuer::Cluster && !DEVELOPMENT_DOMAINS.iter().any(|it| host.ends_with(it))
+            {
+                return Err(format!(
+                    "the cluster's authority signs only names under .localhost and .test, not {host}"
+                ));
+            }
+            if host.starts_with('*') && !authority.has_wildcards {
+                return Err(format!("{host} needs controllers that were started with --acme-dns-webhook"));
+            }
+        }
+        Ok(authority)
+    }
+
+    /// Stores a certificate as cert-manager does, in a new Secret or in the one that [`Self::decide`] saw.
+    #[must_use]
+    pub fn store(&self, authority: Authority<'_>, existing: Option<&Secret>, issued: &Issued) -> Write {
+        let mut secret = existing.cloned().unwrap_or_default();
+        (secret.metadata.namespace, secret.metadata.name) =
+            (Some(self.namespace.clone()), Some(self.secret.clone()));
+        secret.type_ = Some("kubernetes.io/tls".to_owned());
+        let issuer = if authority.issuer == Issuer::Acme { "acme" } else { "cluster" };
+        let annotations = [
+            ("cert-manager.io/alt-names", self.hosts.iter().cloned().collect::<Vec<_>>().join(",")),
+            ("cert-manager.io/certificate-name", self.secret.clone()),
+            ("cert-manager.io/issuer-name", issuer.to_owned()),
+            (ISSUED_BY, authority.id.to_owned()),
+            (DIGEST, digest(issued.chain_pem.as_bytes())),
+        ];
+        secret
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .extend(annotations.map(|(key, value)| (key.to_owned(), value)));
+        let data = secret.data.get_or_insert_default();
+        for (key, pem) in [
+            (CERTIFICATE, &issued.chain_pem),
+            (PRIVATE_KEY, &issued.key_pem),
+            (AUTHORITIES, &issued.authority_pem),
+        ] {
+            match pem.is_empty() {
+                true => data.remove(key),
+                false => data.insert(key.to_owned(), ByteString(pem.clone().into_bytes())),
+            };
+        }
+        if existing.is_some() { Write::update(&secret) } else { Write::create(&secret) }
+    }
+}
+
+/// A new certificate.
+#[derive(Clone)]
+pub struct Issued {
+    /// It, and those between it and the root.
+    pub chain_pem: String,
+    /// Its key.
+    pub key_pem: String,
+    /// The root; empty for a public one, which clients know.
+    pub authority_pem: String,
+}
+
+/// The name of the Secret that has the account at the ACME server with this directory.
+#[must_use]
+pub fn account_name(directory: &str) -> String {
+    format!("coracle-acme-{}", &digest(directory.as_bytes())[..16])
+}
+
+fn digest(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}

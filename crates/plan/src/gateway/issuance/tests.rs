@@ -1,0 +1,136 @@
+//! What is asked for, what is due, and the pace of orders.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::gateway::CONTROLLER;
+
+const ACME: Authority<'_> =
+    Authority { issuer: Issuer::Acme, id: "https://ca.example", has_wildcards: false };
+const CLUSTER: Authority<'_> = Authority { issuer: Issuer::Cluster, id: "cluster", has_wildcards: true };
+const DAY_S: i64 = 24 * 60 * 60;
+
+fn at(seconds: i64) -> Timestamp {
+    Timestamp::from_second(seconds).unwrap()
+}
+
+fn hosts(text: &str) -> BTreeSet<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+fn request(names: &str) -> Request {
+    let (namespace, secret) = ("a".to_owned(), "tls".to_owned());
+    Request {
+        namespace,
+        secret,
+        hosts: hosts(names),
+        issuer: Ok(Issuer::Acme),
+        regarding: ObjectReference::default(),
+    }
+}
+
+/// A certificate is the list of its hosts, and is valid for the first 90 days.
+fn inspect(chain: &[u8]) -> Option<Inspected> {
+    Some((hosts(str::from_utf8(chain).ok()?).into_iter().collect(), at(0), at(90 * DAY_S)))
+}
+
+fn stored(names: &str, authority: Authority<'_>) -> Secret {
+    let issued = Issued { chain_pem: names.into(), key_pem: "key".into(), authority_pem: String::new() };
+    let Write::Create { object, .. } = request(names).store(authority, None, &issued) else {
+        panic!("no creation")
+    };
+    serde_json::from_value(object).unwrap()
+}
+
+#[test]
+fn those_who_name_one_secret_share_a_certificate() {
+    let ingress = |annotations: Value, class: &str, host: &str| {
+        let spec = json!({"ingressClassName": class, "tls": [{"secretName": "tls", "hosts": [host]}]});
+        Arc::new(
+            serde_json::from_value(json!({"metadata": {"annotations": annotations}, "spec": spec})).unwrap(),
+        )
+    };
+    let class = json!({"metadata": {"name": "ours"}, "spec": {"controller": CONTROLLER}});
+    let classes = [Arc::new(serde_json::from_value(class).unwrap())];
+    let ingresses = [
+        ingress(json!({ISSUER: "acme"}), "ours", "own"),
+        ingress(json!({"kubernetes.io/tls-acme": "true"}), "ours", "lego"),
+        ingress(json!({"cert-manager.io/cluster-issuer": "production"}), "ours", "manager"),
+        ingress(json!({ISSUER: "cluster"}), "ours", "other-issuer"),
+        ingress(json!({ISSUER: "acme"}), "theirs", "other-class"),
+        ingress(json!({}), "ours", "plain"),
+    ];
+    for (has_acme, expected) in [(true, "own lego manager"), (false, "own")] {
+        let requests = requests(&ingresses, &classes, &Objects::default(), has_acme);
+        assert_eq!(requests.into_iter().map(|it| it.hosts).collect::<Vec<_>>(), [hosts(expected)]);
+    }
+}
+
+#[test]
+fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
+    let mut replaced = stored("a b", ACME);
+    replaced.data.as_mut().unwrap().insert(CERTIFICATE.into(), ByteString(b"b a".to_vec()));
+    let (new, keep) = (Some(Decision::Issue { is_renewal: false }), Some(Decision::Keep(at(60 * DAY_S))));
+    for (case, secret, day, expected) in [
+        ("missing", None, 0, new.clone()),
+        ("fresh", Some(stored("a b", ACME)), 59, keep.clone()),
+        ("has more names", Some(stored("a b c", ACME)), 59, keep),
+        ("due", Some(stored("a b", ACME)), 60, Some(Decision::Issue { is_renewal: true })),
+        ("lacks a name", Some(stored("a", ACME)), 0, new.clone()),
+        ("of another authority", Some(stored("a b", CLUSTER)), 0, new),
+        ("the user's", Some(Secret::default()), 99, None),
+        ("replaced by the user", Some(replaced), 99, None),
+    ] {
+        let decision = request("a b").decide(Some(ACME), secret.as_ref(), inspect, at(day * DAY_S));
+        assert_eq!(
+            Some(decision).filter(|it| !matches!(it, Decision::Refuse("SecretNotOwned", _))),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn the_clusters_authority_signs_only_names_for_development() {
+    for (authority, names, is_issued) in [
+        (CLUSTER, "app.localhost *.shop.test", true),
+        (CLUSTER, "localhost", false),
+        (CLUSTER, "app.test kubernetes.default.svc", false),
+        (CLUSTER, "contest", false),
+        (CLUSTER, "", false),
+        (ACME, "*.example.com", false),
+    ] {
+        let decision = request(names).decide(Some(authority), None, inspect, at(0));
+        assert_eq!(matches!(decision, Decision::Issue { .. }), is_issued, "{names}: {decision:?}");
+    }
+}
+
+/// When the orders are placed by a controller that orders as soon as it may and restarts after each.
+fn pace(orders: usize, names: impl Fn(usize) -> String, end: impl Fn(&mut Ledger, Timestamp)) -> Vec<i64> {
+    let (mut ledger, mut now) = (Ledger::default(), at(1));
+    let order = |index| {
+        let hosts = hosts(&names(index));
+        now = ledger.hold(&hosts, false, now).map_or(now, |hold| hold.until);
+        assert_eq!(ledger.hold(&hosts, false, now), None);
+        ledger.begin(&hosts, false, now);
+        end(&mut ledger, now);
+        ledger = serde_json::from_slice(&ledger.to_json()).unwrap();
+        now.as_second() - 1
+    };
+    (0..orders).map(order).collect()
+}
+
+#[test]
+fn orders_stay_within_the_limits() {
+    let fail = |ledger: &mut Ledger, now| ledger.fail(0, now);
+    let same = |_| "a.example.com".to_owned();
+    let failing = pace(40, same, fail);
+    assert_eq!(failing[..6], [0, 60, 180, 420, 900, 3600]);
+    assert_eq!(failing[39] - failing[38], DAY_S);
+    assert_eq!(pace(2, same, |ledger, now| ledger.fail(5000, now)), [0, 5000]);
+    assert_eq!(pace(6, |index| format!("a.example.com {index}.example.org"), fail)[4..], [0, 3600]);
+    assert_eq!(pace(6, same, Ledger::succeed)[4..], [0, 7 * DAY_S]);
+    assert_eq!(pace(6, same, |_, _| {})[5], 7 * DAY_S, "orders whose end nobody saw may have been issued");
+    assert_eq!(pace(51, |index| format!("{index}.example.com"), Ledger::succeed)[49..], [0, 7 * DAY_S]);
+    assert_eq!(pace(301, |index| format!("example-{index}.com"), Ledger::succeed)[299..], [0, 3 * 3600]);
+}
