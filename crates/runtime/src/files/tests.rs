@@ -357,6 +357,6 @@ fn every_name_is_listed_once() {
         all.extend(some.into_iter().map(|(name, _)| name.to_string()));
         last = Some(name);
     }
-    assert_eq!(all.len(), 13);
+    assert_eq!(all.len(), 14);
     assert!(all.is_sorted());
 }
