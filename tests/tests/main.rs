@@ -13,6 +13,7 @@ mod files;
 mod front;
 mod gateway_api;
 mod images;
+mod ingress;
 mod kubectl;
 mod kubelet;
 mod limits;

@@ -53,11 +53,28 @@ pub fn pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
+/// The kubeconfig to use: the first that is there of a list such as `KUBECONFIG`, or else that of the data directory.
+pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf {
+    let mut listed = given.into_iter().flat_map(std::env::split_paths);
+    listed.find(|path| path.is_file()).unwrap_or_else(|| data_dir.join("kubeconfig"))
+}
+
+/// Lets `puller` reach the registry of the cluster that a kubeconfig names, and says who its user is there.
+///
+/// # Errors
+/// When the file cannot be read, or lacks a server or an authority.
+pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
+    let (ClusterRegistry { url, tls }, credentials) = of_kubeconfig(kubeconfig)
+        .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
+    puller.join(tls, move || vec![url.clone()]);
+    Ok(credentials)
+}
+
 /// How the user of a kubeconfig reaches the registry of its cluster.
 ///
 /// # Errors
 /// When the file cannot be read, or names no server.
-pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
+fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let config: Value = serde_saphyr::from_str(&text).with_context(|| path.display().to_string())?;
     let named = |list: &str, name: &Value| {

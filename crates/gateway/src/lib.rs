@@ -40,6 +40,7 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::network::Network;
+pub use crate::refusal::SERVER;
 pub use crate::settings::{Config, Settings};
 use crate::telemetry::Telemetry;
 

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 
+/// The `Server` header of these answers, by which they are told from those of applications.
+pub const SERVER: &str = "coracle-gateway";
+
 /// A status, and a sentence for the client. It never names an address of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
@@ -25,6 +28,7 @@ impl Refusal {
     /// As text; or as gRPC has it, in the headers of a 200 ("Trailers-Only").
     pub(crate) fn to_response(&self, is_grpc: bool) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
+        response.headers_mut().insert(http::header::SERVER, HeaderValue::from_static(SERVER));
         if is_grpc {
             let headers = response.headers_mut();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

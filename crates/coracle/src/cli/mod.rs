@@ -7,6 +7,7 @@ mod gateway;
 mod image;
 mod nodes;
 mod parts;
+mod run;
 mod secrets;
 mod security;
 mod server;
@@ -26,6 +27,7 @@ pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
 pub use parts::{ControllerManagerAlone, ProxyAlone, Remote, RuntimeAlone};
+pub use run::{DryRun, Issuer, Output, RunArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use security::SecurityArgs;
 pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
@@ -54,6 +56,8 @@ pub struct Cli {
 pub enum Command {
     /// Bring up a whole cluster in this process and stay in the foreground.
     Up(Up),
+    /// Deploy a .wasm file or an image behind a host name, and say where it answers.
+    Run(RunArgs),
     /// Run a master: store, API server, controllers and scheduler.
     Server(Server),
     /// Run a worker: kubelet, runtime, proxy and gateway.
@@ -138,6 +142,7 @@ mod tests {
             "coracle image rm a:v1",
             "coracle image inspect a:v1",
             "coracle server --registry-port 5000 --registry-quota-bytes 1000000",
+            "coracle run app.wasm --host a.localhost --dry-run=client -o yaml -e A=b -- --verbose",
             "coracle kubeconfig",
             "coracle token",
             "coracle store --etcd-listen 127.0.0.1:0 --auto-compaction-mode revision --auto-compaction-retention 1000",

@@ -191,7 +191,7 @@ impl ImageGcArgs {
 }
 
 /// Reads a time as Kubernetes' settings have it: `30s`, `1m30s`.
-fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let parsed = text.parse::<jiff::SignedDuration>().map_err(|e| e.to_string())?;
     Duration::try_from(parsed).map_err(|_| format!("{text:?} is less than nothing"))
 }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Credentials, Facts, Progress, Puller, Reference};
+use coracle_images::{CLUSTER_REGISTRY, Credentials, Facts, Progress, Puller, Reference};
 use coracle_plan::kubelet::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use crate::cli::{ImageArgs, ImageCommand, LoginArgs};
-use crate::images::{of_kubeconfig, open_images, puller};
+use crate::images::{join_registry, kubeconfig_path, open_images, puller};
 
 /// How often progress is shown.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
@@ -161,15 +161,7 @@ fn contact(
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
-        // KUBECONFIG may be a list, of which the first that is there counts.
-        let given = kubeconfig.iter().flat_map(std::env::split_paths);
-        let path =
-            given.into_iter().find(|path| path.is_file()).unwrap_or_else(|| data_dir.join("kubeconfig"));
-        let (cluster, credentials) = of_kubeconfig(&path)
-            .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
-        let ClusterRegistry { url, tls } = cluster;
-        puller.join(tls, move || vec![url.clone()]);
-        return Ok(credentials);
+        return join_registry(puller, &kubeconfig_path(kubeconfig.as_deref(), data_dir));
     }
     Ok(logged_in(image))
 }

@@ -4,6 +4,7 @@ mod certs;
 mod image;
 mod nodes;
 mod parts;
+mod run;
 mod runtime;
 mod secrets;
 mod server;
@@ -31,6 +32,7 @@ const STACK_BYTES: usize = 8 * 1024 * 1024;
 pub fn run(command: Command) -> Result<()> {
     match command {
         Command::Up(arguments) => block_on(up::run(arguments)),
+        Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Server(arguments) => block_on(server::run(arguments, true)),
         Command::Apiserver(arguments) => block_on(server::run(arguments, false)),
         Command::Agent(arguments) => block_on(nodes::agent(arguments)),

@@ -6,6 +6,7 @@ mod compiling;
 mod failover;
 mod languages;
 mod masters;
+mod run;
 mod runtimes;
 
 use std::io::{BufRead as _, BufReader};

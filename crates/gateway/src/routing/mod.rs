@@ -6,8 +6,6 @@ mod filter;
 mod hosts;
 mod matcher;
 mod rule;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

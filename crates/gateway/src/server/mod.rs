@@ -4,6 +4,8 @@
 mod accept;
 mod http;
 mod proxy_protocol;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod workers;
 

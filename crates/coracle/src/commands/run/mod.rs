@@ -1,0 +1,165 @@
+//! `coracle run`: from a module or an image to an address. It makes ordinary objects by server-side apply, so that
+//! running it again changes only what differs, and kubectl can take over from there.
+
+mod follow;
+mod objects;
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, Result, bail};
+use coracle_client::api_message;
+use coracle_images::{CLUSTER_REGISTRY, Credentials, Facts, Progress, Puller};
+use serde_json::{Value, json};
+
+use self::objects::Application;
+use super::told_to_stop;
+use crate::cli::{DryRun, Output, RunArgs};
+use crate::images::{join_registry, kubeconfig_path, open_images, puller};
+
+/// Who writes, in managedFields.
+const FIELD_MANAGER: &str = "coracle-run";
+/// How often a watched file is looked at. It is taken when it was the same twice, so not while it is written.
+const WATCH_PERIOD: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(arguments: RunArgs) -> Result<()> {
+    let file = Path::new(&arguments.source);
+    let is_file =
+        file.is_file() || arguments.source.ends_with(".wasm") || arguments.source.starts_with(['.', '/']);
+    if arguments.watch && (!is_file || arguments.dry_run == DryRun::Client) {
+        bail!("--watch needs a file, and cannot be a dry run");
+    }
+    let file = is_file.then_some(file);
+    if arguments.dry_run == DryRun::Client {
+        let application = Application::new(&arguments, "default")?;
+        let image = image(&application, &arguments, file.map(read_module).transpose()?.as_deref());
+        return print(&application.objects(&image), arguments.output);
+    }
+    let kubeconfig = kubeconfig_path(arguments.kubeconfig.as_deref(), &arguments.dir.data_dir);
+    let client = coracle_client::remote(&kubeconfig, &crate::server::agent("run")).await;
+    let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
+    let registry = puller(open_images(None)?, &arguments.dir.data_dir);
+    let credentials = if is_file { join_registry(&registry, &kubeconfig)? } else { Credentials::default() };
+    let application = Application::new(&arguments, client.default_namespace())?;
+    let deployer = Deployer { arguments: &arguments, application, client, registry, credentials };
+    match file.filter(|_| arguments.watch) {
+        None => deployer.deploy(file).await,
+        Some(file) => tokio::select! {
+            () = deployer.watch(file) => Ok(()),
+            told = told_to_stop() => told,
+        },
+    }
+}
+
+struct Deployer<'a> {
+    arguments: &'a RunArgs,
+    application: Application<'a>,
+    client: kube::Client,
+    registry: Puller,
+    credentials: Credentials,
+}
+
+impl Deployer<'_> {
+    /// Deploys each version of a file. One that fails is reported and the one before goes on serving; a newer one does
+    /// not wait for either.
+    async fn watch(&self, file: &Path) {
+        let mut deployed = version(file);
+        loop {
+            let deploy = async {
+                if let Err(error) = self.deploy(Some(file)).await {
+                    eprintln!("error: {error:#}");
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = deploy => {}
+                next = next_version(file, deployed) => deployed = next,
+            }
+        }
+    }
+
+    async fn deploy(&self, file: Option<&Path>) -> Result<()> {
+        let module = file.map(read_module).transpose()?;
+        let image = image(&self.application, self.arguments, module.as_deref());
+        if let Some(module) = module {
+            let progress = Progress::default();
+            let pushed = self.registry.push_module(module.into(), &image, &self.credentials, &progress).await;
+            pushed.with_context(|| format!("pushing {image}"))?;
+        }
+        let objects = self.application.objects(&image);
+        // First as a dry run, so that a mistake in one leaves none behind.
+        for options in ["&dryRun=All", ""] {
+            for object in &objects {
+                self.apply(object, options).await?;
+            }
+        }
+        let urls =
+            follow::until_it_answers(&self.client, &self.application, &image, self.arguments.timeout).await?;
+        let mut out = std::io::stdout().lock();
+        writeln!(out, "{} answers at {}", self.application.name, urls.join(" "))?;
+        Ok(out.flush()?)
+    }
+
+    async fn apply(&self, object: &Value, options: &str) -> Result<()> {
+        let (version, kind) =
+            (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
+        let root = if version == "v1" { "api" } else { "apis" };
+        let plural = format!("{}{}", kind.to_lowercase(), if kind.ends_with('s') { "es" } else { "s" });
+        let Application { namespace, name, .. } = &self.application;
+        let path = format!(
+            "/{root}/{version}/namespaces/{namespace}/{plural}/{name}?fieldManager={FIELD_MANAGER}&force=true{options}"
+        );
+        let request =
+            http::Request::patch(path).header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
+        match self.client.request_text(request.body(object.to_string().into_bytes())?).await {
+            Ok(_) => Ok(()),
+            Err(error) => bail!("{kind} {name}: {}", api_message(&error)),
+        }
+    }
+}
+
+/// A module's tag is made of its content, so that a changed one is rolled out and the same one is not.
+fn image(application: &Application<'_>, arguments: &RunArgs, module: Option<&[u8]>) -> String {
+    let Some(module) = module else { return arguments.source.clone() };
+    let digest = coracle_images::Digest::of(module).to_hex();
+    format!("{CLUSTER_REGISTRY}/{}/{}:{}", application.namespace, application.name, &digest[..16])
+}
+
+fn read_module(file: &Path) -> Result<Vec<u8>> {
+    let module = std::fs::read(file).with_context(|| file.display().to_string())?;
+    match Facts::of(&module) {
+        Ok(_) => Ok(module),
+        Err(why) => bail!("{} is not a WebAssembly module: {why}", file.display()),
+    }
+}
+
+fn print(objects: &[Value], output: Output) -> Result<()> {
+    let text = match output {
+        Output::Json => format!("{:#}\n", json!({"apiVersion": "v1", "kind": "List", "items": objects})),
+        Output::Yaml => {
+            objects.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?.join("---\n")
+        }
+    };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+/// What tells one version of a file from the next; `None` while it is not there.
+type Version = Option<(SystemTime, u64)>;
+
+fn version(file: &Path) -> Version {
+    let metadata = std::fs::metadata(file).ok()?;
+    Some((metadata.modified().ok()?, metadata.len()))
+}
+
+async fn next_version(file: &Path, deployed: Version) -> Version {
+    let mut last = deployed;
+    loop {
+        tokio::time::sleep(WATCH_PERIOD).await;
+        let current = version(file);
+        if current.is_some() && current != deployed && current == last {
+            return current;
+        }
+        last = current;
+    }
+}

@@ -1,1 +1,0 @@
-//! Requests against compiled tables.

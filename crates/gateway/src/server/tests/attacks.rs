@@ -1,0 +1,156 @@
+//! What hostile clients send. Each gets a 4xx or loses its connection, and nothing of it reaches the backend.
+
+use std::time::Duration;
+
+use coracle_plan::gateway::table::{Filter, HeaderChanges, PathChange, Redirect, Timeouts};
+
+use super::*;
+
+const SMUGGLED: &str = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
+
+#[tokio::test]
+async fn a_request_that_can_be_read_in_two_ways_is_refused() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let post = "POST / HTTP/1.1\r\nhost: a\r\n";
+    for head in [
+        format!("{post}content-length: 40\r\ntransfer-encoding: chunked"),
+        format!("{post}Transfer-Encoding: chunked\r\nContent-Length: 4"),
+        format!("{post}content-length: 5\r\ncontent-length: 6"),
+        format!("{post}content-length: +5"),
+        format!("{post}transfer-encoding: identity, chunked"),
+        format!("{post}transfer-encoding: chunked\r\ntransfer-encoding: chunked"),
+        format!("{post}transfer-encoding : chunked"),
+        format!("{post}x: a\r\n transfer-encoding: chunked"),
+        "POST / HTTP/1.0\r\nhost: a\r\ntransfer-encoding: chunked".to_owned(),
+        "GET http://b/ HTTP/1.1\r\nhost: a".to_owned(),
+        "GET http://b/ HTTP/1.1".to_owned(),
+        "GET / HTTP/1.1\r\nhost: a\r\nhost: b".to_owned(),
+        "GET / HTTP/1.1\r\nhost: a@b".to_owned(),
+        "GET / HTTP/1.1".to_owned(),
+        "GET /public/..%2fadmin HTTP/1.1\r\nhost: a".to_owned(),
+    ] {
+        let answer = gateway.send(&format!("{head}\r\n\r\n0\r\n\r\n{SMUGGLED}")).await;
+        assert_eq!((status(&answer), answer.matches("HTTP/1.").count()), (400, 1), "{head:?}: {answer}");
+    }
+    let bad_chunk = gateway.send(&format!("{post}transfer-encoding: chunked\r\n\r\nzz\r\n{SMUGGLED}")).await;
+    assert_eq!(status(&bad_chunk), 400);
+    assert_eq!(
+        status(&gateway.send("CONNECT a:80 HTTP/1.1\r\nhost: a:80\r\nconnection: close\r\n\r\n").await),
+        405
+    );
+    assert_eq!(gateway.paths_seen(), [""; 0]);
+}
+
+#[tokio::test]
+async fn http2_cannot_write_into_http1() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let sender = gateway.http2().await;
+    let send = async |request: http::request::Builder| {
+        let (answer, mut body) = sender.clone().send_request(request.body(()).unwrap(), false).unwrap();
+        // The stream may have been refused by now.
+        let _ = body.send_data(Bytes::from(SMUGGLED), true);
+        answer.await.map(|answer| answer.status().as_u16()).ok()
+    };
+    assert_eq!(send(Request::post("http://a/").header("host", "b")).await, Some(400));
+    assert!(matches!(
+        send(Request::post("http://a/short").header("content-length", "1")).await,
+        None | Some(400)
+    ));
+    assert_eq!(send(Request::get("http://a/carrier")).await, Some(200));
+    assert_eq!(*gateway.seen.requests.lock(), [("/carrier".to_owned(), Bytes::from(SMUGGLED))]);
+}
+
+#[tokio::test]
+async fn a_client_cannot_speak_as_the_gateway() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let lies = "x-forwarded-for: 6.6.6.6\r\nx_forwarded_for: 6.6.6.6\r\nforwarded: for=6.6.6.6\r\nx-real-ip: 6.6.6.6\r\n";
+    let tricks = "connection: x-forwarded-for, host, x-hop, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n";
+    let answer = gateway.get("a", "/", &format!("{lies}{tricks}")).await;
+    assert!(!answer.contains("6.6.6.6") && !answer.contains("x-hop") && !answer.contains("h2c"), "{answer}");
+    assert_eq!(
+        (field(&answer, "> x-forwarded-for"), field(&answer, "> host")),
+        (Some("127.0.0.1"), Some("a"))
+    );
+}
+
+#[tokio::test]
+async fn rewrites_inject_no_header_and_leave_no_directory() {
+    let rewrite = Filter::Rewrite { host: None, path: Some(PathChange::Template("/files/$1".into())) };
+    let set = vec![("x-a".into(), "1\r\nx-injected: 1".into()), ("content-length".into(), "9".into())];
+    let headers = Filter::RequestHeaders(HeaderChanges { set, ..HeaderChanges::default() });
+    let redirect =
+        Redirect { path: Some(PathChange::Template("/$1".into())), status: 302, ..Redirect::default() };
+    let at = |regex: &str, filters| {
+        route(Host::Any, PathMatch::Regex(regex.into()), Rule { filters, ..rule("web") })
+    };
+    let routes =
+        vec![at("^/static(.*)", vec![rewrite, headers]), at("^/go/(.*)", vec![Filter::Redirect(redirect)])];
+    let gateway = Gateway::start(routes, Settings::default()).await;
+    let answer = gateway.get("a", "/statica%20HTTP/1.1%0d%0ax-injected:1", "").await;
+    assert_eq!(field(&answer, "request"), Some("GET /files/a%20HTTP/1.1%0d%0ax-injected:1 HTTP/1.1"));
+    assert!(!answer.contains("> x-injected") && !answer.contains("> content-length"), "{answer}");
+    assert_eq!(status(&gateway.get("a", "/static../secret", "").await), 400);
+    let answer = gateway.get("a", "/go//evil.test%0d%0aset-cookie:a", "").await;
+    assert_eq!(field(&answer, "location"), Some("http://a//evil.test%0d%0aset-cookie:a"));
+}
+
+#[tokio::test]
+async fn heads_and_bodies_are_bounded() {
+    let gateway = Gateway::of_rule(Rule { body_bytes_max: Some(4), ..rule("web") }).await;
+    assert_eq!(status(&gateway.get("a", "/", &format!("x: {}\r\n", "a".repeat(70_000))).await), 431);
+    assert_eq!(status(&gateway.get("a", "/", &"x: a\r\n".repeat(200)).await), 431);
+    let post = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
+    assert_eq!(status(&gateway.send(&format!("{post}content-length: 5\r\n\r\n12345")).await), 413);
+    let chunks = format!("{post}transfer-encoding: chunked\r\n\r\n3\r\n123\r\n3\r\n456\r\n0\r\n\r\n");
+    assert_eq!(status(&gateway.send(&chunks).await), 413);
+    let large = Request::get("http://a/").header("x", "a".repeat(70_000)).body(()).unwrap();
+    let answer = gateway.http2().await.send_request(large, true).unwrap().0.await;
+    assert_eq!(answer.unwrap().status(), 431);
+    assert_eq!(gateway.paths_seen(), [""; 0]);
+}
+
+#[tokio::test]
+async fn rapid_resets_end_the_connection() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let frame = |type_: u8, flags: u8, stream: u32, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, type_, flags][..], &stream.to_be_bytes(), payload].concat()
+    };
+    let mut flood = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, &[])].concat();
+    for stream in (1..1000).step_by(2) {
+        // HEADERS of GET http://a/, and RST_STREAM with CANCEL.
+        flood.extend(
+            [frame(1, 5, stream, b"\x82\x86\x84\x01\x01a"), frame(3, 0, stream, &[0, 0, 0, 8])].concat(),
+        );
+    }
+    let mut stream = gateway.connect().await;
+    stream.write_all(&flood).await.unwrap();
+    assert!(read_to_end(&mut stream).await.contains("too_many_resets"));
+    assert_eq!(status(&gateway.get("a", "/", "").await), 200);
+}
+
+#[tokio::test]
+async fn slow_clients_lose_their_connections() {
+    let timeouts = Timeouts { idle: Some(Duration::from_secs(1)), ..Timeouts::default() };
+    let gateway = Gateway::of_rule(Rule { timeouts, ..rule("web") }).await;
+    let dripping = async {
+        let (mut from, mut to) = gateway.connect().await.into_split();
+        tokio::spawn(async move {
+            let mut line: &[u8] = b"GET / HTTP/1.1\r\n";
+            while to.write_all(line).await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(700)).await;
+                line = b"x: a\r\n";
+            }
+        });
+        let mut line = [0; 12];
+        from.read_exact(&mut line).await.unwrap();
+        String::from_utf8_lossy(&line).into_owned()
+    };
+    let mut deaf = gateway.connect().await;
+    deaf.write_all(b"GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let unfinished = gateway.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\n1");
+    let (dripping, unfinished, silent) = tokio::join!(dripping, unfinished, gateway.send(""));
+    assert_eq!((status(&dripping), status(&unfinished), &*silent), (408, 408, ""));
+    // All places come back, also that of the client that does not read. Each port holds one for its next.
+    let places = gateway.server.connections.acquire_many(gateway.server.connections_max - 2);
+    assert!(tokio::time::timeout(Duration::from_secs(60), places).await.is_ok());
+}

@@ -1,0 +1,241 @@
+//! Requests and answers on their way: protocols, streams, retries, timeouts, and what is told of them.
+
+use std::time::Duration;
+
+use coracle_plan::gateway::table::{CookieAffinity, Filter, Source, Timeouts};
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+
+use super::*;
+
+#[tokio::test]
+async fn connections_are_kept_on_both_sides_and_survive_being_idle() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let mut stream = gateway.connect().await;
+    stream
+        .write_all(b"GET /1 HTTP/1.1\r\nhost: a:81\r\n\r\nGET /2 HTTP/1.1\r\nhost: a\r\n\r\nGET /3 HT")
+        .await
+        .unwrap();
+    let first = read_until(&mut stream, "\nend").await;
+    let forwarded = ["host", "port", "proto"].map(|name| field(&first, &format!("> x-forwarded-{name}")));
+    assert_eq!(forwarded, ["a:81", "81", "http"].map(Some));
+    read_until(&mut stream, "\nend").await;
+    assert_eq!(gateway.seen.connections.load(Ordering::Relaxed), 1);
+    // Long enough to be taken from hyper: once within a head, once between two.
+    for rest in ["TP/1.1\r\nhost: a\r\n\r\n", "GET /4 HTTP/1.1\r\nhost: a\r\n\r\n"] {
+        tokio::time::sleep(Duration::from_millis(2500)).await;
+        stream.write_all(rest.as_bytes()).await.unwrap();
+        read_until(&mut stream, "\nend").await;
+    }
+    assert_eq!(gateway.paths_seen(), ["/1", "/2", "/3", "/4"]);
+}
+
+#[tokio::test]
+async fn bodies_stream_both_ways_and_upgrades_become_tunnels() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let mut stream = gateway.connect().await;
+    stream
+        .write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n3\r\none\r\n")
+        .await
+        .unwrap();
+    read_until(&mut stream, "one").await;
+    stream.write_all(b"3\r\ntwo\r\n0\r\n\r\n").await.unwrap();
+    read_until(&mut stream, "two\r\n0\r\n\r\n").await;
+    stream.write_all(b"GET /upgrade HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\nupgrade: websocket\r\n\r\n").await.unwrap();
+    assert_eq!(status(&read_until(&mut stream, "\r\n\r\n").await), 101);
+    stream.write_all(b"no HTTP").await.unwrap();
+    read_until(&mut stream, "no HTTP").await;
+    assert_eq!(status(&gateway.get("a", "/upgrade", "").await), 502, "nobody asked to switch");
+}
+
+#[tokio::test]
+async fn grpc_has_its_trailers_and_its_own_errors() {
+    let rpc = rule_to(ServicePort { is_http2: true, ..port("web") });
+    let gateway =
+        Gateway::start(vec![route(Host::Any, PathMatch::Exact("/grpc".into()), rpc)], Settings::default())
+            .await;
+    let mut sender = gateway.http2().await;
+    let mut call = |path: &str| {
+        let request = Request::post(format!("http://a{path}"))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        sender.send_request(request.body(()).unwrap(), true).unwrap().0
+    };
+    let mut body = call("/grpc").await.unwrap().into_body();
+    let echo = String::from_utf8(body.data().await.unwrap().unwrap().to_vec()).unwrap();
+    assert_eq!(
+        (field(&echo, "request"), field(&echo, "> te")),
+        (Some("POST http://a/grpc HTTP/2.0"), Some("trailers"))
+    );
+    assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "5");
+    assert_eq!(call("/other").await.unwrap().headers()["grpc-status"], "12");
+}
+
+#[tokio::test]
+async fn tls_has_a_certificate_before_any_is_issued() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let mut config = coracle_pki::tls::credulous_client(None).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let socket = TcpStream::connect(gateway.https).await.unwrap();
+    let tls = tokio_rustls::TlsConnector::from(Arc::new(config))
+        .connect(ServerName::try_from("a").unwrap(), socket);
+    let (mut sender, connection) = h2::client::handshake(tls.await.unwrap()).await.unwrap();
+    tokio::spawn(connection);
+    let request =
+        Request::get("https://a/").header("cookie", "a=1").header("cookie", "b=2").body(()).unwrap();
+    let mut body = sender.send_request(request, true).unwrap().0.await.unwrap().into_body();
+    let echo = String::from_utf8(body.data().await.unwrap().unwrap().to_vec()).unwrap();
+    assert_eq!(
+        (field(&echo, "> x-forwarded-proto"), field(&echo, "> cookie")),
+        (Some("https"), Some("a=1; b=2"))
+    );
+}
+
+#[tokio::test]
+async fn only_what_is_safe_is_sent_again() {
+    let post = |path: &str| {
+        format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\nconnection: close\r\n\r\nx")
+    };
+    let gateway = Gateway::of_rule(rule("mixed")).await;
+    for _ in 0..4 {
+        assert_eq!(
+            field(&gateway.send(&post("/")).await, "body"),
+            Some("x"),
+            "nothing was sent to the one that refuses"
+        );
+    }
+    assert_eq!(status(&gateway.get("a", "/flaky", "").await), 200);
+    let gateway = Gateway::of_rule(rule("web")).await;
+    assert_eq!(status(&gateway.send(&post("/flaky")).await), 502);
+    assert_eq!(gateway.paths_seen(), ["/flaky"]);
+    for (service, expected) in [("dead", 502), ("empty", 503)] {
+        assert_eq!(status(&Gateway::of_rule(rule(service)).await.get("a", "/", "").await), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_answer_that_is_late_or_cut_never_looks_complete() {
+    let limit = Some(Duration::from_secs(1));
+    for timeouts in
+        [Timeouts { request: limit, ..Timeouts::default() }, Timeouts { idle: limit, ..Timeouts::default() }]
+    {
+        let gateway = Gateway::of_rule(Rule { timeouts, ..rule("web") }).await;
+        let (late, stalled, cut) = tokio::join!(
+            gateway.get("a", "/hang", ""),
+            gateway.get("a", "/stall", ""),
+            gateway.get("a", "/cut", "")
+        );
+        assert_eq!(status(&late), 504);
+        assert!(!stalled.ends_with("0\r\n\r\n") && !cut.ends_with("\r\n0\r\n\r\n"), "{stalled} {cut}");
+    }
+}
+
+#[tokio::test]
+async fn a_cookie_keeps_a_client_with_its_endpoint() {
+    let affinity = Some(CookieAffinity { name: "s".into(), attributes: "; Path=/".into() });
+    let gateway = Gateway::of_rule(Rule { affinity, ..rule("two") }).await;
+    let (first, second) =
+        (gateway.get("a", "/", "").await, gateway.get("a", "/", "cookie: s=gone\r\n").await);
+    assert_ne!(field(&first, "set-cookie").unwrap(), field(&second, "set-cookie").unwrap());
+    let cookie = field(&first, "set-cookie").unwrap().strip_suffix("; Path=/").unwrap();
+    for _ in 0..4 {
+        assert_eq!(
+            field(&gateway.get("a", "/", &format!("cookie: x=1; {cookie}\r\n")).await, "set-cookie"),
+            None
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mirror_gets_the_body_too() {
+    let filters = vec![Filter::Mirror { target: port("two"), numerator: 1, denominator: 1 }];
+    let gateway = Gateway::of_rule(Rule { filters, ..rule("web") }).await;
+    gateway.send("POST /m HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\nconnection: close\r\n\r\nxy").await;
+    soon(|| (gateway.paths_seen().len() == 2).then_some(())).await;
+    assert!(gateway.seen.requests.lock().iter().all(|(_, body)| body == "xy"));
+}
+
+#[tokio::test]
+async fn trusted_proxies_name_the_client() {
+    let routes = || {
+        vec![route(
+            Host::Any,
+            PathMatch::default(),
+            Rule { filters: vec![Filter::RequireTls], ..rule("web") },
+        )]
+    };
+    let trusting = Settings { trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], ..Settings::default() };
+    let gateway = Gateway::start(routes(), trusting.clone()).await;
+    let answer = gateway.get("a", "/", "x-forwarded-for: 192.0.2.7\r\nx-forwarded-proto: https\r\n").await;
+    assert_eq!(field(&answer, "> x-forwarded-for"), Some("192.0.2.7, 127.0.0.1"));
+    let plain = vec![route(Host::Any, PathMatch::default(), rule("web"))];
+    let gateway = Gateway::start(plain, Settings { expects_proxy_protocol: true, ..trusting }).await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nx-forwarded-for: 6.6.6.6\r\nconnection: close\r\n\r\n";
+    let answer = gateway.send(&format!("PROXY TCP4 192.0.2.7 192.0.2.1 5000 80\r\n{request}")).await;
+    assert_eq!(field(&answer, "> x-forwarded-for"), Some("192.0.2.7"));
+    assert_eq!(gateway.send(request).await, "");
+}
+
+#[tokio::test]
+async fn draining_lets_a_request_end_and_takes_no_new_one() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let (mut stream, address) = (gateway.connect().await, gateway.http);
+    stream.write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\none").await.unwrap();
+    read_until(&mut stream, "one").await;
+    let drained = tokio::spawn(gateway.server.drain());
+    while TcpStream::connect(address).await.is_ok() {}
+    stream.write_all(b"two").await.unwrap();
+    assert_eq!(read_to_end(&mut stream).await, "two");
+    drained.await.unwrap();
+}
+
+#[tokio::test]
+async fn requests_are_counted_logged_and_traced() {
+    let (dir, (collector, spans)) = (tempfile::tempdir().unwrap(), backend().await);
+    let log = dir.path().join("access.log");
+    let otlp_endpoint = Some(format!("http://{collector}").parse().unwrap());
+    let settings = Settings { access_log: Some(log.clone()), otlp_endpoint, ..Settings::default() };
+    let source = Source { kind: "Ingress", namespace: "n".into(), name: "shop".into() };
+    let gateway = Gateway::start(
+        vec![route(Host::Any, PathMatch::default(), Rule { source, ..rule("web") })],
+        settings,
+    )
+    .await;
+    let (trace, parent) = ("ab".repeat(16), "cd".repeat(8));
+    let answer =
+        gateway.get("a", "/p?token=secret", &format!("traceparent: 00-{trace}-{parent}-01\r\n")).await;
+
+    let line: Value = soon(|| serde_json::from_slice(&std::fs::read(&log).ok()?).ok()).await;
+    assert_eq!(
+        (&line["path"], &line["route"], &line["endpoint"]),
+        (&"/p".into(), &"Ingress/n/shop".into(), &"10.0.9.1:80".into())
+    );
+    let (path, body) = soon(|| spans.requests.lock().first().cloned()).await;
+    let span = serde_json::from_slice::<Value>(&body).unwrap()["resourceSpans"][0]["scopeSpans"][0]["spans"]
+        [0]
+    .take();
+    assert_eq!(
+        (&*path, &span["traceId"], &span["parentSpanId"]),
+        ("/v1/traces", &trace.clone().into(), &parent.into())
+    );
+    assert_eq!(
+        field(&answer, "> traceparent").unwrap(),
+        format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
+    );
+    let mut metrics = String::new();
+    gateway.server.shared.telemetry.metrics.render(&mut metrics);
+    assert!(
+        metrics.contains(r#"namespace="n",ingress="shop",service="web",status="200",le="+Inf"} 1"#),
+        "{metrics}"
+    );
+}
+
+async fn soon<T>(look: impl Fn() -> Option<T>) -> T {
+    for _ in 0..3000 {
+        if let Some(found) = look() {
+            return found;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("it did not come in half a minute");
+}

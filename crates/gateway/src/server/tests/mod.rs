@@ -1,0 +1,260 @@
+//! A gateway on real sockets before a backend of the test's, without a cluster. Clients write bytes, so that they can
+//! say what no library would.
+
+mod attacks;
+mod forwarding;
+mod routes;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use coracle_client::load::Reporter;
+use coracle_cri::network::v1::{HostRoute, SyncRequest};
+use coracle_network::Fabric;
+use coracle_plan::gateway::table::{Backend, Host, Matcher, PathMatch, Route, Rule, ServicePort, Table};
+use coracle_plan::services;
+use futures::{StreamExt as _, stream};
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::Server;
+use crate::certificates::Certificates;
+use crate::io::Io;
+use crate::proxy::Shared;
+use crate::routing::{self, Regexes};
+use crate::telemetry::{AccessLog, Telemetry};
+use crate::upstream::{Endpoints, Upstreams};
+use crate::{Config, Network, Settings};
+
+/// The Service `web` has one endpoint, `two` has two, `dead` one that refuses, `mixed` one of each, and others none.
+struct Gateway {
+    server: Server,
+    http: SocketAddr,
+    https: SocketAddr,
+    seen: Arc<Seen>,
+}
+
+/// What has reached the backend.
+#[derive(Default)]
+struct Seen {
+    connections: AtomicUsize,
+    /// Path and body of each request.
+    requests: parking_lot::Mutex<Vec<(String, Bytes)>>,
+}
+
+impl Gateway {
+    /// With one route, for every request.
+    async fn of_rule(rule: Rule) -> Self {
+        Self::start(vec![route(Host::Any, PathMatch::default(), rule)], Settings::default()).await
+    }
+
+    async fn start(ingress_routes: Vec<Route>, settings: Settings) -> Self {
+        let (backend, seen) = backend().await;
+        let node_ip = Ipv4Addr::LOCALHOST.into();
+        let fabric = Fabric::new(coracle_network::Config::new("node", node_ip)).unwrap();
+        let lead = |last: u8, to: String| HostRoute {
+            address: format!("10.0.9.{last}"),
+            port: 80,
+            host_address: to,
+        };
+        let host_routes =
+            vec![lead(1, backend.to_string()), lead(2, backend.to_string()), lead(3, "127.0.0.1:1".into())];
+        fabric.sync(&SyncRequest { generation: 1, host_routes, ..SyncRequest::default() }).unwrap();
+        let settings = Settings { http_port: Some(0), https_port: Some(0), ..settings };
+        let access_log = settings.access_log.as_deref().map(|path| AccessLog::open(path).unwrap());
+        let config =
+            Config { node_name: "node".into(), node_ip, network: Network::in_process(fabric), settings };
+        let shared = Arc::new(Shared {
+            telemetry: Arc::new(Telemetry::new(&config, access_log)),
+            reporter: Reporter::new(
+                coracle_fake_api::FakeApi::default().client("gateway"),
+                "gateway",
+                "node",
+            ),
+            settings: config.settings,
+            network: config.network,
+            certificates: Certificates::default(),
+            open_ports: ArcSwap::default(),
+        });
+        let (mut server, mut upstreams) = (Server::new(Arc::clone(&shared), node_ip), Upstreams::default());
+        let table = Table { ingress_routes, ..Table::default() };
+        let mut upstream = |port: &ServicePort| upstreams.get(port, || endpoints(&port.name));
+        server.set_routers(routing::compile(&table, &mut Regexes::default(), &mut upstream));
+        assert!(server.open_ports().is_empty());
+        let at = |port| SocketAddr::new(node_ip, shared.open_ports.load().0[&port].unwrap());
+        Self { http: at(80), https: at(443), server, seen }
+    }
+
+    async fn connect(&self) -> TcpStream {
+        TcpStream::connect(self.http).await.unwrap()
+    }
+
+    /// All that comes back for these bytes until the connection closes.
+    async fn send(&self, request: &str) -> String {
+        let mut stream = self.connect().await;
+        // A refusal may come before all is written.
+        let _ = stream.write_all(request.as_bytes()).await;
+        read_to_end(&mut stream).await
+    }
+
+    /// The answer to a GET; `headers` are whole lines.
+    async fn get(&self, host: &str, path: &str, headers: &str) -> String {
+        self.send(&format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n{headers}connection: close\r\n\r\n")).await
+    }
+
+    async fn http2(&self) -> h2::client::SendRequest<Bytes> {
+        let (sender, connection) = h2::client::handshake(self.connect().await).await.unwrap();
+        tokio::spawn(connection);
+        sender
+    }
+
+    fn paths_seen(&self) -> Vec<String> {
+        self.seen.requests.lock().iter().map(|(path, _)| path.clone()).collect()
+    }
+}
+
+fn port(service: &str) -> ServicePort {
+    ServicePort { namespace: "n".into(), name: service.into(), port: 80, is_http2: false, tls: None }
+}
+
+fn rule(service: &str) -> Rule {
+    rule_to(port(service))
+}
+
+fn rule_to(port: ServicePort) -> Rule {
+    Rule { backends: vec![Backend { weight: 1, target: Ok(port), filters: Vec::new() }], ..Rule::default() }
+}
+
+fn route(host: Host, path: PathMatch, rule: Rule) -> Route {
+    Route { host, matcher: Matcher { path, ..Matcher::default() }, rule: Arc::new(rule) }
+}
+
+fn endpoints(service: &str) -> Endpoints {
+    let endpoint = |last: &u8| services::Endpoint {
+        address: [10, 0, 9, *last].into(),
+        port: 80,
+        node: String::new(),
+        hostname: String::new(),
+        ready: true,
+        serving: true,
+        terminating: false,
+    };
+    let addresses: &[u8] = match service {
+        "web" => &[1],
+        "two" => &[1, 2],
+        "mixed" => &[1, 3],
+        "dead" => &[3],
+        _ => &[],
+    };
+    let endpoints = addresses.iter().map(endpoint).collect();
+    let port = services::Port {
+        name: String::new(),
+        protocol: services::Protocol::Tcp,
+        port: 80,
+        node_port: 0,
+        endpoints,
+    };
+    Endpoints::of(&services::Service { ports: vec![port], ..services::Service::default() }, 80, "node", false)
+}
+
+fn status(answer: &str) -> u16 {
+    answer.get(9..12).and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("no status in {answer:?}"))
+}
+
+/// The first line of an answer that begins with the name: of its own head, or of the request that it echoes.
+fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
+    answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+}
+
+async fn read_to_end(stream: &mut dyn Io) -> String {
+    let mut answer = Vec::new();
+    // A reset ends it too.
+    let _ = stream.read_to_end(&mut answer).await;
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+async fn read_until(stream: &mut dyn Io, end: &str) -> String {
+    let mut answer = Vec::new();
+    while !answer.ends_with(end.as_bytes()) {
+        answer.push(
+            stream.read_u8().await.unwrap_or_else(|_| panic!("no {end:?} in {}", answer.escape_ascii())),
+        );
+    }
+    String::from_utf8(answer).unwrap()
+}
+
+/// Speaks HTTP/1.1 and HTTP/2.
+async fn backend() -> (SocketAddr, Arc<Seen>) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (address, seen) = (listener.local_addr().unwrap(), Arc::<Seen>::default());
+    let all = Arc::clone(&seen);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            all.connections.fetch_add(1, Ordering::Relaxed);
+            let seen = Arc::clone(&all);
+            tokio::spawn(async move {
+                let service = hyper::service::service_fn(move |request| answer(request, Arc::clone(&seen)));
+                let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
+            });
+        }
+    });
+    (address, seen)
+}
+
+type TestBody = UnsyncBoxBody<Bytes, String>;
+
+/// Most paths get their request back as text, with `end` at the end.
+async fn answer(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Response<TestBody>, String> {
+    let data = |text: String| stream::iter([Ok(Frame::data(Bytes::from(text)))]);
+    let frames =
+        |frames: stream::BoxStream<'static, _>| Response::new(StreamBody::new(frames).boxed_unsync());
+    let path = request.uri().path().to_owned();
+    if path == "/stream" {
+        return Ok(Response::new(request.into_body().map_err(|error| error.to_string()).boxed_unsync()));
+    }
+    let body = request.body_mut().collect().await.map_err(|error| error.to_string())?.to_bytes();
+    seen.requests.lock().push((path.clone(), body.clone()));
+    let is_first = seen.requests.lock().iter().filter(|(other, _)| *other == path).count() == 1;
+    let mut text = format!("request: {} {} {:?}\n", request.method(), request.uri(), request.version());
+    text.extend(
+        request.headers().iter().map(|(name, value)| format!("> {name}: {}\n", value.to_str().unwrap())),
+    );
+    text += &format!("body: {}\nend", body.escape_ascii());
+    Ok(match &*path {
+        "/hang" => std::future::pending().await,
+        "/flaky" if is_first => return Err("the connection closes".into()),
+        "/stall" => frames(data(text).chain(stream::pending()).boxed()),
+        "/cut" => {
+            let failure = tokio::task::yield_now();
+            frames(data(text).chain(stream::once(failure).map(|()| Err("cut".into()))).boxed())
+        }
+        "/endless" => {
+            frames(stream::repeat(Bytes::from(vec![0; 1 << 16])).map(|it| Ok(Frame::data(it))).boxed())
+        }
+        "/grpc" => {
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);
+            frames(data(text).chain(stream::iter([Ok(Frame::trailers(trailers))])).boxed())
+        }
+        "/upgrade" => {
+            tokio::spawn(async move {
+                let (mut from, mut to) =
+                    tokio::io::split(TokioIo::new(hyper::upgrade::on(request).await.unwrap()));
+                tokio::io::copy(&mut from, &mut to).await
+            });
+            let switch =
+                Response::builder().status(StatusCode::SWITCHING_PROTOCOLS).header("upgrade", "websocket");
+            switch.header("connection", "upgrade").body(TestBody::default()).unwrap()
+        }
+        _ => Response::new(text.map_err(|never| match never {}).boxed_unsync()),
+    })
+}

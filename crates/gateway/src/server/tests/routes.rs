@@ -1,0 +1,99 @@
+//! Which route a request has, and what filters make of it.
+
+use coracle_plan::gateway::table::{Cors, Filter, PathChange, Redirect};
+
+use super::*;
+
+/// A rule that answers with its name.
+fn named(name: &str) -> Rule {
+    Rule { filters: vec![Filter::RedirectTo { url: name.into(), status: 302 }], ..Rule::default() }
+}
+
+#[tokio::test]
+async fn the_most_specific_host_with_a_matching_path_wins() {
+    let routes = vec![
+        route(Host::Any, PathMatch::Prefix("/any".into()), named("any")),
+        route(Host::Subdomain("a.test".into()), PathMatch::default(), named("deep")),
+        route(Host::OneLabel("a.test".into()), PathMatch::default(), named("one")),
+        route(Host::Exact("x.a.test".into()), PathMatch::Exact("/api".into()), named("exact")),
+        route(Host::Exact("x.a.test".into()), PathMatch::Prefix("/api".into()), named("prefix")),
+    ];
+    let gateway = Gateway::start(routes, Settings::default()).await;
+    for (host, path, expected) in [
+        ("X.a.test.:80", "/api?q", Some("exact")),
+        ("x.a.test", "/other/../%61pi/", Some("prefix")),
+        ("x.a.test", "/apis", Some("one")),
+        ("y.x.a.test", "/any", Some("deep")),
+        ("a.test", "/any/thing", Some("any")),
+        ("a.test", "/", None),
+    ] {
+        assert_eq!(field(&gateway.get(host, path, "").await, "location"), expected, "{host}{path}");
+    }
+}
+
+#[tokio::test]
+async fn prefixes_are_replaced_by_whole_segments() {
+    for (prefix, replacement, path, expected) in [
+        ("/old", "/new", "/old/a?q=1", "/new/a?q=1"),
+        ("/old", "/new/", "/old", "/new"),
+        ("/old", "/", "/old/a", "/a"),
+        ("/old", "", "/old", "/"),
+        ("", "/new", "/a", "/new/a"),
+    ] {
+        let filters = vec![Filter::Rewrite {
+            host: Some("b".into()),
+            path: Some(PathChange::Prefix(replacement.into())),
+        }];
+        let routes =
+            vec![route(Host::Any, PathMatch::Prefix(prefix.into()), Rule { filters, ..rule("web") })];
+        let answer = Gateway::start(routes, Settings::default()).await.get("a", path, "").await;
+        assert_eq!(
+            (field(&answer, "request"), field(&answer, "> host")),
+            (Some(&*format!("GET {expected} HTTP/1.1")), Some("b"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn redirects_lead_to_ports_that_the_client_can_reach() {
+    let gateway = Gateway::of_rule(Rule { filters: vec![Filter::RequireTls], ..rule("web") }).await;
+    let direct =
+        gateway.get(&format!("a:{}", gateway.http.port()), "/p?q", "x-forwarded-proto: https\r\n").await;
+    assert_eq!(
+        (status(&direct), field(&direct, "location")),
+        (308, Some(&*format!("https://a:{}/p?q", gateway.https.port())))
+    );
+    assert_eq!(field(&gateway.get("a", "/", "").await, "location"), Some("https://a/"));
+    let redirect = Redirect { host: Some("b".into()), port: Some(81), status: 301, ..Redirect::default() };
+    let gateway =
+        Gateway::of_rule(Rule { filters: vec![Filter::Redirect(redirect)], ..Rule::default() }).await;
+    assert_eq!(field(&gateway.get("a", "/p", "").await, "location"), Some("http://b:81/p"));
+}
+
+#[tokio::test]
+async fn only_allowed_origins_may_read() {
+    let cors = Cors {
+        origins: vec!["https://*.a.test".into()],
+        methods: vec!["*".into()],
+        allows_credentials: true,
+        ..Cors::default()
+    };
+    let gateway = Gateway::of_rule(Rule { filters: vec![Filter::Cors(cors)], ..rule("web") }).await;
+    for (origin, is_allowed) in [
+        ("https://x.y.a.test", true),
+        ("https://a.test", false),
+        ("http://x.a.test", false),
+        ("https://xa.test", false),
+    ] {
+        let allowed = is_allowed.then_some(origin);
+        let answer = gateway.get("a", "/", &format!("origin: {origin}\r\n")).await;
+        assert_eq!(field(&answer, "access-control-allow-origin"), allowed);
+        let asks = format!("origin: {origin}\r\naccess-control-request-method: PUT\r\nconnection: close");
+        let answer = gateway.send(&format!("OPTIONS /preflight HTTP/1.1\r\nhost: a\r\n{asks}\r\n\r\n")).await;
+        assert_eq!(
+            (status(&answer), field(&answer, "access-control-allow-methods")),
+            (204, allowed.map(|_| "PUT"))
+        );
+    }
+    assert!(!gateway.paths_seen().contains(&"/preflight".to_owned()));
+}

@@ -1,0 +1,255 @@
+//! Ingresses, from the objects to answers through the nodes' gateways. What the proxy does with bytes is tested in its
+//! own crate.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_pki::{CertRequest, Pki, Usage};
+use coracle_testkit::{Cluster, eventually};
+use futures::future::try_join_all;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::Api;
+use kube::api::{DeleteParams, ListParams};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+const HOST: &str = "hello.test";
+
+/// Pods of the hello sample behind a Service and an Ingress. A new `version` rolls them.
+fn application(replicas: u32, version: u32, annotations: &str) -> String {
+    format!(
+        "apiVersion: apps/v1
+kind: Deployment
+metadata: {{name: hello, annotations: {{{annotations}}}}}
+spec:
+  replicas: {replicas}
+  selector: {{matchLabels: {{app: hello}}}}
+  template:
+    metadata: {{labels: {{app: hello, version: v{version}}}}}
+    spec:
+      containers:
+      - {{name: hello, image: coracle.local/samples/hello, ports: [{{containerPort: 8080}}]}}
+---
+apiVersion: v1
+kind: Service
+metadata: {{name: hello}}
+spec: {{selector: {{app: hello}}, ports: [{{name: http, port: 80, targetPort: 8080}}]}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {{name: hello}}
+spec:
+  tls: [{{hosts: [{HOST}], secretName: hello-tls}}]
+  rules:
+  - host: {HOST}
+    http: {{paths: [{{path: /, pathType: Prefix, backend: {{service: {{name: hello, port: {{name: http}}}}}}}}]}}
+"
+    )
+}
+
+/// A cluster with the application, and where each node serves HTTP and HTTPS, as the Ingress says.
+async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr; 2]>)> {
+    let cluster = Cluster::start()
+        .agents(agents)
+        .gateway(|it| (it.http_port, it.https_port) = (Some(0), Some(0)))
+        .await?;
+    cluster.apply(manifest).await?;
+    let ingresses: Api<Ingress> = Api::default_namespaced(cluster.client());
+    let addresses = eventually("all nodes in the status", || async {
+        let nodes =
+            ingresses.get("hello").await?.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();
+        ensure!(nodes.len() == usize::from(agents), "{nodes:?}");
+        let addresses = nodes.into_iter().map(|node| {
+            let (ip, ports) = (node.ip.unwrap_or_default(), node.ports.unwrap_or_default());
+            Ok([format!("{ip}:{}", ports[0].port).parse()?, format!("{ip}:{}", ports[1].port).parse()?])
+        });
+        addresses.collect::<Result<_>>()
+    })
+    .await?;
+    Ok((cluster, addresses))
+}
+
+async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Result<(u16, String)> {
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nhost: {HOST}\r\nconnection: close\r\n\r\n").as_bytes())
+        .await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+    Ok((head[9..12].parse()?, body.to_owned()))
+}
+
+async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
+    ask(TcpStream::connect(address).await?, path).await
+}
+
+async fn answers_with(address: SocketAddr, status: u16) -> Result<String> {
+    eventually(&format!("status {status}"), || async {
+        let answer = get(address, "/").await?;
+        ensure!(answer.0 == status, "{answer:?}");
+        Ok(answer.1)
+    })
+    .await
+}
+
+async fn pods(cluster: &Cluster, labels: &str) -> Result<Vec<Pod>> {
+    Ok(Api::default_namespaced(cluster.client()).list(&ListParams::default().labels(labels)).await?.items)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_serves_an_ingress_until_it_is_deleted() -> Result<()> {
+    let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
+    for [http, _] in &nodes {
+        ensure!(answers_with(*http, 200).await?.starts_with("Hello from hello-"));
+    }
+    let request = http::Request::get("/api/v1/nodes/node-1/proxy/metrics").body(Vec::new())?;
+    let metrics = cluster.client().request_text(request).await?;
+    ensure!(
+        metrics.contains(r#"namespace="default",ingress="hello",service="hello",status="200"} 1"#),
+        "{metrics}"
+    );
+    Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
+    eventually("the port to close", || async {
+        TcpStream::connect(nodes[0][0]).await.err().context("it is open")
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_certificate_counts_at_once_and_nodes_get_nothing_else() -> Result<()> {
+    let (cluster, nodes) = start(1, &application(1, 1, "")).await?;
+    ensure!(cluster.event("hello", "CertificateNotUsable").await?.contains("hello-tls does not exist"));
+    answers_with(nodes[0][0], 200).await?;
+    for _ in 0..2 {
+        let authority = Pki::load_or_create(None)?;
+        let request =
+            CertRequest { cn: HOST.into(), org: None, sans: vec![HOST.into()], usage: Usage::Server };
+        let issued = authority.issue(&request)?;
+        let data = json!({"tls.crt": issued.cert_pem, "tls.key": issued.key_pem, "password": "p"});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hello-tls"}, "stringData": data});
+        cluster.apply(&secret.to_string()).await?;
+        let connector =
+            tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::client(None, authority.ca_pem())?));
+        let answer = eventually("the certificate of this authority", || async {
+            ask(connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?, "/").await
+        });
+        ensure!(answer.await?.0 == 200);
+    }
+    let copies: Api<Secret> = Api::namespaced(cluster.client(), "coracle-gateway");
+    let copied = copies.list(&ListParams::default()).await?.items;
+    ensure!(
+        copied.iter().flat_map(|copy| copy.data.iter().flatten()).map(|it| it.0).eq(["tls.crt", "tls.key"])
+    );
+    Api::<Ingress>::default_namespaced(cluster.client()).delete("hello", &DeleteParams::default()).await?;
+    eventually("the copy to go", || async {
+        copies.list(&ListParams::default()).await?.items.is_empty().then_some(()).context("it is there")
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
+    let (cluster, nodes) = start(2, &application(2, 0, "")).await?;
+    let deployments: Api<Deployment> = Api::default_namespaced(cluster.client());
+    let settled = async |version: u32| {
+        eventually("the rollout", || async {
+            let ready = pods(&cluster, &format!("version=v{version}"))
+                .await?
+                .into_iter()
+                .filter(coracle_testkit::pod_is_ready);
+            let status = deployments.get("hello").await?.status.unwrap_or_default();
+            ensure!(
+                ready.count() == 2
+                    && status.available_replicas == Some(2)
+                    && pods(&cluster, "app").await?.len() == 2
+            );
+            Ok(())
+        })
+        .await
+    };
+    settled(0).await?;
+    try_join_all(nodes.iter().map(|[http, _]| answers_with(*http, 200))).await?;
+    let is_done = AtomicBool::new(false);
+    let load = try_join_all(nodes.iter().cycle().take(4).map(async |[http, _]| {
+        while !is_done.load(Ordering::Relaxed) {
+            let answer = get(*http, "/").await?;
+            ensure!(answer.0 == 200, "{answer:?}");
+        }
+        Ok(())
+    }));
+    let changes = async {
+        for version in 1..=3 {
+            cluster.apply(&application(2, version, "")).await?;
+            settled(version).await?;
+        }
+        let victim = pods(&cluster, "app").await?.swap_remove(0).metadata.name.unwrap_or_default();
+        Api::<Pod>::default_namespaced(cluster.client()).evict(&victim, &Default::default()).await?;
+        settled(3).await?;
+        is_done.store(true, Ordering::Relaxed);
+        Ok(())
+    };
+    tokio::try_join!(load, changes)?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn network_policies_judge_the_client() -> Result<()> {
+    let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
+    let all_answer =
+        async |status| try_join_all(nodes.iter().map(|[http, _]| answers_with(*http, status))).await;
+    all_answer(200).await?;
+    for (range, status) in [("192.0.2.0/24", 502), ("127.0.0.0/8", 200)] {
+        let spec = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": range}}]}]});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"}, "spec": spec});
+        cluster.apply(&policy.to_string()).await?;
+        all_answer(status).await?;
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> {
+    let annotations = "scale.coracle.dev/idle-time: 2s, scale.coracle.dev/ignored-paths: /healthz";
+    let (cluster, nodes) = start(1, &application(1, 1, annotations)).await?;
+    let http = nodes[0][0];
+    answers_with(http, 200).await?;
+    eventually("zero, although it is probed", || async {
+        ensure!(get(http, "/healthz").await?.0 == 503 && pods(&cluster, "app").await?.is_empty());
+        Ok(())
+    })
+    .await?;
+    let answers = try_join_all((0..100).map(|_| get(http, "/"))).await?;
+    ensure!(answers.iter().all(|answer| answer.0 == 200), "{answers:?}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_for_which_no_pod_comes_is_told_why() -> Result<()> {
+    let annotations = "scale.coracle.dev/idle-time: 1m, scale.coracle.dev/activation-timeout: 1s";
+    let nowhere = application(1, 1, annotations)
+        .replace("      containers:", "      nodeSelector: {zone: none}\n      containers:");
+    let (cluster, nodes) = start(1, &nowhere).await?;
+    eventually("the reason", || async {
+        let why = answers_with(nodes[0][0], 503).await?;
+        ensure!(
+            why.contains("no pod became ready in time") && why.contains("node affinity/selector"),
+            "{why}"
+        );
+        Ok(())
+    })
+    .await?;
+    cluster.stop().await;
+    Ok(())
+}
