@@ -74,7 +74,7 @@ pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Creden
 ///
 /// # Errors
 /// When the file cannot be read, or names no server.
-fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
+pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let config: Value = serde_saphyr::from_str(&text).with_context(|| path.display().to_string())?;
     let named = |list: &str, name: &Value| {

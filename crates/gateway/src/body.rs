@@ -22,8 +22,34 @@ pub(crate) enum BodyError {
     TimedOut,
     #[error("the original of a mirrored request broke off, or was too fast")]
     MirrorLost,
+    #[error("the stream was reset before its end")]
+    Reset,
     #[error(transparent)]
     Peer(#[from] hyper::Error),
+}
+
+/// A body as it is received. hyper takes a reset of HTTP/2 without an error code for the end; here it is an error, or
+/// what is cut would be passed on as complete.
+#[derive(Debug)]
+pub(crate) struct Received {
+    pub(crate) incoming: Incoming,
+    is_http2: bool,
+}
+
+impl Received {
+    pub(crate) fn new(incoming: Incoming, version: http::Version) -> Self {
+        Self { incoming, is_http2: version == http::Version::HTTP_2 }
+    }
+
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.incoming).poll_frame(cx)) {
+            None if self.is_http2 && !self.incoming.is_end_stream() => Some(Err(BodyError::Reset)),
+            frame => frame.map(|frame| frame.map_err(BodyError::Peer)),
+        })
+    }
 }
 
 /// Where an upload stands.
@@ -72,7 +98,7 @@ pub(crate) enum RequestBody {
 
 /// A body that a client sends.
 pub(crate) struct ClientBody {
-    incoming: Incoming,
+    received: Received,
     bytes_max: u64,
     upload: Arc<Upload>,
     mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
@@ -82,12 +108,12 @@ pub(crate) struct ClientBody {
 
 impl RequestBody {
     pub(crate) fn of_client(
-        incoming: Incoming,
+        received: Received,
         bytes_max: u64,
         upload: Arc<Upload>,
         on_frame: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
-        Self::Client(Box::new(ClientBody { incoming, bytes_max, upload, mirrors: Vec::new(), on_frame }))
+        Self::Client(Box::new(ClientBody { received, bytes_max, upload, mirrors: Vec::new(), on_frame }))
     }
 
     /// A body that gets the same bytes, as this one is read.
@@ -102,7 +128,7 @@ impl RequestBody {
 impl ClientBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.upload.set(UploadState::WaitsForClient);
-        let frame = ready!(Pin::new(&mut self.incoming).poll_frame(cx)).transpose();
+        let frame = ready!(self.received.poll_frame(cx)).transpose();
         let frame = frame.inspect_err(|_| self.upload.set(UploadState::Broken))?;
         self.upload.set(UploadState::Sent);
         (self.on_frame)();
@@ -115,7 +141,7 @@ impl ClientBody {
             }
             self.mirrors.retain(|mirror| mirror.try_send(Some(data.clone())).is_ok());
         }
-        if data.is_none() || self.incoming.is_end_stream() {
+        if data.is_none() || self.received.incoming.is_end_stream() {
             // A mirror without room for the end fails, as it should.
             self.mirrors.drain(..).for_each(|mirror| drop(mirror.try_send(None)));
         }
@@ -144,7 +170,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Client(body) => body.incoming.is_end_stream(),
+            Self::Client(body) => body.received.incoming.is_end_stream(),
             Self::Mirror(_) => false,
         }
     }
@@ -152,7 +178,7 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Client(body) => body.incoming.size_hint(),
+            Self::Client(body) => body.received.incoming.size_hint(),
             Self::Mirror(_) => SizeHint::new(),
         }
     }

@@ -45,10 +45,17 @@ impl Network {
                 match coracle_cri::dial(NodeNetworkClient::new(channel.clone()), open).await {
                     Ok(Some(stream)) => Ok(Box::new(stream)),
                     // Pods of other runtimes have addresses that the host reaches.
-                    Ok(None) => Ok(Box::new(tokio::net::TcpStream::connect((host, port)).await?)),
+                    Ok(None) => connect_from_host(host, port).await,
                     Err(status) => Err(io::Error::other(status.message().to_owned())),
                 }
             }
         }
     }
+}
+
+/// An ExternalName must not lead to what trusts the node: its loopback, or a cloud's metadata service.
+async fn connect_from_host(host: &str, port: u16) -> io::Result<BoxIo> {
+    let is_allowed = |address: &std::net::SocketAddr| coracle_network::out_of_bounds(address.ip()).is_none();
+    let allowed: Vec<_> = tokio::net::lookup_host((host, port)).await?.filter(is_allowed).collect();
+    Ok(Box::new(tokio::net::TcpStream::connect(&allowed[..]).await?))
 }

@@ -22,7 +22,7 @@ impl Egress {
     /// Whether a guest may be connected to `to`, which no route of the fabric covers.
     pub(crate) fn check(self, to: SocketAddr, cluster: &[IpNet]) -> Result<(), Error> {
         let denied = |why| Err(Error::AccessDenied { to, why });
-        if let Some(why) = never(to.ip()) {
+        if let Some(why) = out_of_bounds(to.ip()) {
             return denied(why);
         }
         if cluster.iter().any(|range| range.contains(&to.ip())) {
@@ -41,7 +41,7 @@ impl Egress {
 }
 
 /// Why an address is out of bounds for every guest, if it is.
-pub(crate) fn never(address: IpAddr) -> Option<&'static str> {
+pub fn out_of_bounds(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             if v4.is_loopback() || v4.octets()[0] == 0 {

@@ -61,7 +61,7 @@ mod traffic;
 mod tunnel;
 
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
-pub use egress::Egress;
+pub use egress::{Egress, out_of_bounds};
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
 pub use grpc::{NodeNetworkService, SYNC_BYTES_MAX, node_network_server};

@@ -68,10 +68,7 @@ impl Up {
 
     /// User and system time of the process so far, in seconds.
     pub fn cpu_s(&self) -> f64 {
-        let stat = self.proc_file("stat");
-        let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
-        let ticks: f64 = fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap();
-        ticks / rustix::param::clock_ticks_per_second() as f64
+        cpu_s(self.0.id())
     }
 
     /// Stops it as a user would.
@@ -86,6 +83,14 @@ impl Drop for Up {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// User and system time of a process so far, in seconds.
+pub fn cpu_s(pid: u32) -> f64 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
+    let ticks: f64 = fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap();
+    ticks / rustix::param::clock_ticks_per_second() as f64
 }
 
 /// Median of 50 appends of 4 KiB, each with fdatasync.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use coracle_client::load::Reporter;
 use coracle_plan::gateway::nodes::OpenPorts;
+use coracle_plan::gateway::table::Reference;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
@@ -51,7 +52,8 @@ pub(crate) struct Port {
 pub(crate) struct TlsSession {
     /// In lower case; empty where the client sent none.
     pub(crate) server_name: String,
-    pub(crate) has_verified_client: bool,
+    /// The authorities of which one has signed the client's certificate; none where it was not verified.
+    pub(crate) client_authorities: Vec<Reference>,
 }
 
 /// A client's connection.
@@ -141,7 +143,8 @@ impl Activity {
 
     /// Whether a head of HTTP/1 has begun and not ended.
     pub(crate) fn has_partial_head(&self) -> bool {
-        !self.head.lock().is_empty()
+        // Some clients end a body with an empty line (RFC 9112, 2.2).
+        !self.head.lock().trim_ascii().is_empty()
     }
 
     /// Gives back the memory for heads.

@@ -11,14 +11,13 @@ use http::header::{CONNECTION, HOST, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
 
 use super::connection::{Connection, InFlight};
 use super::forward::{IDLE, Lease};
-use crate::body::{BodyError, RequestBody, Upload};
+use crate::body::{BodyError, Received, RequestBody, Upload};
 use crate::io::splice;
 use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
@@ -55,7 +54,7 @@ pub(super) struct Exchange {
 /// Where the body of an answer comes from.
 pub(super) enum Content {
     Own(Bytes),
-    Endpoint(Incoming),
+    Endpoint(Received),
     /// It has none, and then the client's connection and the endpoint's are joined.
     Tunnel((OnUpgrade, OnUpgrade)),
 }
@@ -115,8 +114,8 @@ impl Exchange {
     }
 
     /// The client's body, as the endpoint gets it.
-    pub(super) fn upload(&mut self, body: Incoming, bytes_max: u64) -> RequestBody {
-        if body.is_end_stream() {
+    pub(super) fn upload(&mut self, body: Received, bytes_max: u64) -> RequestBody {
+        if body.incoming.is_end_stream() {
             return RequestBody::Empty;
         }
         let in_flight = InFlight::begin(Arc::clone(&self.connection));
@@ -239,8 +238,8 @@ impl Body for ResponseBody {
             Content::Endpoint(_) if exchange.deadline.is_some_and(|end| end <= Instant::now()) => {
                 Some(Err(BodyError::TimedOut))
             }
-            Content::Endpoint(body) => match Pin::new(body).poll_frame(cx) {
-                Poll::Ready(frame) => frame.map(|frame| frame.map_err(BodyError::Peer)),
+            Content::Endpoint(body) => match body.poll_frame(cx) {
+                Poll::Ready(frame) => frame,
                 Poll::Pending => {
                     ready!(exchange.poll_timeout(timer, cx));
                     Some(Err(BodyError::TimedOut))
@@ -261,7 +260,7 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.content {
             Content::Own(bytes) => bytes.is_empty(),
-            Content::Endpoint(body) => body.is_end_stream(),
+            Content::Endpoint(body) => body.incoming.is_end_stream(),
             Content::Tunnel(_) => true,
         }
     }
@@ -269,7 +268,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match &self.content {
             Content::Own(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Content::Endpoint(body) => body.size_hint(),
+            Content::Endpoint(body) => body.incoming.size_hint(),
             Content::Tunnel(_) => SizeHint::with_exact(0),
         }
     }

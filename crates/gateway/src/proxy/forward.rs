@@ -25,6 +25,8 @@ use crate::upstream::{Endpoint, Endpoints, Pool, PoolKey, Preference, Sender, Up
 pub(super) const IDLE: Duration = Duration::from_secs(300);
 /// How long a connection to an endpoint may take, unless the rule says.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A refusal that takes longer is a NetworkPolicy's: the network waits three seconds for one that allows.
+const POLICY_REFUSAL_MIN: Duration = Duration::from_secs(2);
 /// Endpoints that one request tries to connect to.
 const CONNECTS_MAX: usize = 3;
 /// How often a request is sent. An endpoint that closes its idle connections may break several at once.
@@ -143,17 +145,17 @@ impl<'a> Forward<'a> {
                 Some(sender) => sender,
                 None => {
                     // Boxed, since a handshake is large and most requests have none.
-                    let Some(sender) = Box::pin(self.handshake(&endpoint, &endpoints)).await else {
+                    let Some(sender) = Box::pin(self.handshake(&endpoint, &endpoints)).await? else {
                         continue;
                     };
-                    if let (Sender::Http2(shared), Some(key)) = (&sender, pool_key) {
-                        pool.put(key, Sender::Http2(shared.clone()));
+                    if let Some((key, shared)) = pool_key.zip(sender.share()) {
+                        pool.put(key, shared);
                     }
                     sender
                 }
             };
             // One of HTTP/2 has never left the pool.
-            pool_key.take_if(|_| matches!(sender, Sender::Http2(_)));
+            pool_key.take_if(|_| matches!(sender, Sender::Http2(..)));
             return Ok((sender, Lease { endpoint, deadline: None, sender: None, pool_key }));
         }
     }
@@ -165,10 +167,7 @@ impl<'a> Forward<'a> {
     ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
         let endpoints = self.upstream.endpoints();
         let preference = Preference { client: self.connection.client, session: self.session };
-        // A refusal may be a policy's, which no pod that comes would change.
-        let is_denied = endpoints.is_isolated && attempts.count >= CONNECTS_MAX;
-        if self.wakes && !is_denied {
-            attempts.count += 1;
+        if self.wakes {
             return Box::pin(self.await_endpoint(preference, attempts)).await;
         }
         let Some(endpoint) = self.upstream.pick(&endpoints, preference) else {
@@ -180,7 +179,7 @@ impl<'a> Forward<'a> {
         attempts.count += 1;
         let is_only = endpoints.usable.len() == 1 && attempts.last == Some(endpoint.id);
         if is_only || attempts.count > CONNECTS_MAX {
-            return Err(Refusal::new(StatusCode::BAD_GATEWAY, "no endpoint accepts connections"));
+            return Err(unreachable());
         }
         attempts.last = Some(endpoint.id);
         Ok((endpoint, endpoints))
@@ -229,29 +228,31 @@ impl<'a> Forward<'a> {
         }
     }
 
-    async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Option<Sender> {
-        Sender::handshake(self.connect(endpoint, endpoints).await?, self.upstream.port.is_http2).await.ok()
+    async fn handshake(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<Sender>, Refusal> {
+        let Some(io) = self.connect(endpoint, endpoints).await? else { return Ok(None) };
+        Sender::handshake(io, self.upstream.port.is_http2).await.map(Some).map_err(|_| unreachable())
     }
 
-    async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Option<BoxIo> {
+    /// `None` where another endpoint may do.
+    async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<BoxIo>, Refusal> {
         let (shared, began) = (&self.connection.shared, Instant::now());
         let connect =
             self.upstream.connect(endpoint, self.connection.client, &shared.network, &shared.certificates);
-        let connected = timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await;
-        match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(io) => {
+        let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await {
+            Ok(Ok(io)) => {
                 endpoint.connected();
-                Some(io)
+                return Ok(Some(io));
             }
-            Err(error) => {
-                debug!(endpoint = endpoint.host, port = endpoint.port, %error, "an endpoint was not reached");
-                // What a policy refuses one client says nothing of the endpoint; silence does.
-                if !endpoints.is_isolated || error.kind() == std::io::ErrorKind::TimedOut {
-                    endpoint.failed(began.elapsed());
-                }
-                None
+            // That says nothing of the endpoint, and holds for the others too.
+            Ok(Err(_)) if endpoints.is_isolated && began.elapsed() > POLICY_REFUSAL_MIN => {
+                return Err(unreachable());
             }
-        }
+            Ok(Err(error)) => error,
+            Err(elapsed) => elapsed.into(),
+        };
+        debug!(endpoint = endpoint.host, port = endpoint.port, %error, "an endpoint was not reached");
+        endpoint.failed(began.elapsed());
+        Ok(None)
     }
 }
 
@@ -284,7 +285,7 @@ pub(crate) async fn connect_stream(
     let mut attempts = Attempts::default();
     loop {
         let (endpoint, endpoints) = forward.next_endpoint(&mut attempts).await?;
-        if let Some(io) = forward.connect(&endpoint, &endpoints).await {
+        if let Some(io) = forward.connect(&endpoint, &endpoints).await? {
             return Ok((io, load));
         }
     }
@@ -307,6 +308,10 @@ pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, requ
             lease.release(&connection.pool);
         }
     }));
+}
+
+fn unreachable() -> Refusal {
+    Refusal::new(StatusCode::BAD_GATEWAY, "no endpoint accepts the connection")
 }
 
 fn timed_out() -> Refusal {

@@ -60,7 +60,7 @@ pub(super) fn prepare_request(
     target: &Target,
 ) -> Option<OnUpgrade> {
     let headers = &mut head.headers;
-    let is_h2c = |it: &HeaderValue| it.to_str().is_ok_and(|text| text.to_ascii_lowercase().contains("h2c"));
+    let is_h2c = |it: &HeaderValue| it.as_bytes().windows(3).any(|part| part.eq_ignore_ascii_case(b"h2c"));
     let protocol =
         headers.get(UPGRADE).filter(|it| !is_h2c(it) && has_token(headers, &CONNECTION, "upgrade")).cloned();
     let wants_trailers = has_token(headers, &TE, "trailers");
@@ -78,6 +78,10 @@ pub(super) fn prepare_request(
 
 pub(super) fn prepare_response(response: &mut Response<Incoming>) {
     *response.version_mut() = Version::HTTP_11;
+    if response.headers().contains_key(TRANSFER_ENCODING) {
+        // It was read by its chunks (RFC 9112, 6.3).
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut(), |_| false);
     }
@@ -93,8 +97,8 @@ pub(super) fn to_http1(head: &mut Parts, needs_chunks: bool, default_host: &str)
         headers.extend(default_host.parse().ok().map(|host| (HOST, host)));
     }
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
-        let joined = joined(headers.get_all(COOKIE).iter(), b"; ");
-        headers.extend(joined.map(|cookies| (COOKIE, cookies)));
+        let cookies = joined(headers.get_all(COOKIE).iter(), b"; ");
+        headers.insert(COOKIE, cookies.unwrap_or(HeaderValue::from_static("")));
     }
     head.version = Version::HTTP_11;
 }

@@ -21,7 +21,7 @@ pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE};
 pub(crate) use self::forward::connect_stream;
 use self::forward::{Answer, Forward};
 use self::target::Target;
-use crate::body::RequestBody;
+use crate::body::{Received, RequestBody};
 use crate::refusal::Refusal;
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
 use crate::upstream::Upstream;
@@ -33,9 +33,11 @@ pub(crate) async fn handle(
 ) -> Response<ResponseBody> {
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(connection, &mut head);
-    let is_grpc = headers::is_grpc(&head.headers);
+    let (is_grpc, is_head) = (headers::is_grpc(&head.headers), head.method == http::Method::HEAD);
     let answer = serve(&mut exchange, head, body).await.unwrap_or_else(|refusal| {
-        let response = refusal.to_response(is_grpc).map(Content::Own);
+        let response = refusal
+            .to_response(is_grpc)
+            .map(|text| Content::Own(if is_head { bytes::Bytes::new() } else { text }));
         exchange.refused(refusal);
         response
     });
@@ -78,7 +80,7 @@ async fn serve(
 
     exchange.load =
         upstream.begin_load(&connection.shared.reporter, asked.path(), headers::user_agent(&head.headers));
-    let mut body = exchange.upload(body, rule.body_bytes_max);
+    let mut body = exchange.upload(Received::new(body, head.version), rule.body_bytes_max);
     for mirror in mirrors {
         let copy = request(head.clone(), body.mirror(), &mirror)?;
         forward::mirror(&connection, mirror, copy);
@@ -98,6 +100,7 @@ async fn serve(
         headers::set_session(response.headers_mut(), cookie, lease.endpoint.id);
     }
     exchange.answered(lease);
+    let version = response.version();
     headers::prepare_response(&mut response);
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = upgrade
@@ -105,7 +108,7 @@ async fn serve(
         let upgrades = (client, hyper::upgrade::on(&mut response));
         return Ok(response.map(|_| Content::Tunnel(upgrades)));
     }
-    Ok(response.map(Content::Endpoint))
+    Ok(response.map(|body| Content::Endpoint(Received::new(body, version))))
 }
 
 /// The listener of a request. On a connection whose handshake was another's, the request would escape that listener's
@@ -119,11 +122,11 @@ fn listener<'a>(
     let (Some(listener), Some(session)) = (listener, &connection.tls) else { return Ok(listener) };
     let is_own =
         router.listener(&session.server_name).is_some_and(|of_session| std::ptr::eq(of_session, listener));
-    let verifies = listener
+    let verifying = listener
         .tls
         .as_ref()
-        .is_some_and(|tls| !tls.client_authorities.is_empty() && !tls.allows_unverified_clients);
-    if is_own && (session.has_verified_client || !verifies) {
+        .filter(|tls| !tls.client_authorities.is_empty() && !tls.allows_unverified_clients);
+    if is_own && verifying.is_none_or(|tls| tls.client_authorities == session.client_authorities) {
         Ok(Some(listener))
     } else {
         Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this connection was made for another host"))

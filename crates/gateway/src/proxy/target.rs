@@ -9,6 +9,10 @@ use http::uri::Authority;
 use http::{HeaderValue, Method, StatusCode, Uri, Version};
 
 use crate::refusal::Refusal;
+use crate::routing::hides_parent;
+
+/// Bytes of the longest name in DNS, with its final dot. A lookup takes time by the square of it.
+const HOST_BYTES_MAX: usize = 254;
 
 /// The host of a request.
 #[derive(Debug)]
@@ -77,7 +81,7 @@ fn split(authority: &str) -> Option<(&str, Option<u16>)> {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')),
     };
-    if !is_valid || !port.bytes().all(|byte| byte.is_ascii_digit()) {
+    if !is_valid || host.len() > HOST_BYTES_MAX || !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
     Some((host, if port.is_empty() { None } else { Some(port.parse().ok()?) }))
@@ -121,13 +125,6 @@ fn decode_unreserved(text: &str) -> String {
         }
     }
     decoded
-}
-
-fn hides_parent(segment: &str) -> bool {
-    segment.contains("..") && {
-        let plain = segment.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/");
-        plain.split(['/', '\\']).any(|part| part.split(';').next() == Some(".."))
-    }
 }
 
 #[cfg(test)]

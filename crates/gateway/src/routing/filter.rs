@@ -157,8 +157,16 @@ impl HeaderChanges {
 /// what the rewrite has put before it.
 fn rewritten(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri, Refusal> {
     let target = with_query(matcher.change_path(uri.path(), change), uri);
-    let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(|segment| segment == ".."));
+    let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(hides_parent));
     uri.ok_or(Refusal::bad_request("the path cannot be rewritten"))
+}
+
+/// Whether a segment of a path is `..` for some servers: alone, or beside an encoded slash, a backslash or a `;`.
+pub(crate) fn hides_parent(segment: &str) -> bool {
+    segment.contains("..") && {
+        let plain = segment.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/");
+        plain.split(['/', '\\']).any(|part| part.split(';').next() == Some(".."))
+    }
 }
 
 fn with_query(mut path: String, uri: &Uri) -> String {

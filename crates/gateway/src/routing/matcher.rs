@@ -8,6 +8,9 @@ use http::request::Parts;
 use http::{HeaderName, Method};
 use regex::Regex;
 
+/// A template is not expanded beyond this; no URI may be as long.
+const PATH_BYTES_MAX: usize = 64 << 10;
+
 /// Compiled expressions, kept from one table to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Regexes(HashMap<String, Arc<Regex>>);
@@ -106,6 +109,9 @@ impl Matcher {
         let mut pieces = template.split('$');
         let mut expanded = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
+            if expanded.len() > PATH_BYTES_MAX {
+                break;
+            }
             match piece.chars().next().and_then(|first| first.to_digit(10)) {
                 Some(number) => {
                     let capture = captures.as_ref().and_then(|all| all.get(number as usize));

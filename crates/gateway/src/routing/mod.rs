@@ -15,7 +15,7 @@ use coracle_plan::gateway::INGRESS_PORTS;
 use coracle_plan::gateway::table::{self, Protocol, Reference, ServerTls, ServicePort, Table};
 use http::request::Parts;
 
-pub(crate) use self::filter::{Filter, Origin, Verdict};
+pub(crate) use self::filter::{Filter, Origin, Verdict, hides_parent};
 use self::hosts::{HostMap, patterns};
 use self::matcher::Matcher;
 pub(crate) use self::matcher::Regexes;
@@ -150,10 +150,13 @@ impl Router {
         host: &str,
         request: &Parts,
     ) -> Option<&'a Route> {
-        let tables = [listener.map(|it| &it.routes), self.ingresses.as_ref().map(|it| &it.routes)];
+        let mut ingresses = self.ingresses.as_deref();
         patterns(host).find_map(|pattern| {
-            let mut routes = tables.into_iter().filter_map(|table| table?.get(pattern)).flatten();
-            routes.find(|route| route.matcher.matches(request))
+            let of_listener = listener.and_then(|listener| listener.routes.get(pattern));
+            let of_ingresses = ingresses.and_then(|ingresses| ingresses.routes.get(pattern));
+            // A host that an Ingress names is its own: its other paths do not go to somebody's wildcard.
+            ingresses.take_if(|_| of_ingresses.is_some());
+            of_listener.into_iter().chain(of_ingresses).flatten().find(|route| route.matcher.matches(request))
         })
     }
 

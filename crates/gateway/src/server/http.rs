@@ -108,13 +108,13 @@ async fn serve_http1(
     let parts = serving.into_parts()?;
     let Observed { mut io, unread, .. } = parts.io.into_inner();
     connection.activity.forget_head();
-    if is_late {
+    if is_late && !parts.read_buf.is_empty() {
         // The connection ends whether or not the client takes this.
         let _ = timeout(TICK, async { io.write_all(TIMED_OUT).await.and(io.shutdown().await) }).await;
         return None;
     }
     // A copy, since a part of hyper's buffer keeps all of it.
-    Some((io, [parts.read_buf, unread].concat().into()))
+    Some((io, [parts.read_buf, unread].concat().trim_ascii_start().to_vec().into()))
 }
 
 async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &CancellationToken) {

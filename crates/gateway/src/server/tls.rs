@@ -72,11 +72,11 @@ impl Terminator {
         if stream.is_none() {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         }
-        let has_verified_client =
-            tls.is_some_and(|it| !it.client_authorities.is_empty() && !it.allows_unverified_clients);
+        let verifying = tls.filter(|tls| !tls.allows_unverified_clients);
+        let client_authorities = verifying.map(|tls| tls.client_authorities.clone()).unwrap_or_default();
         drop(router);
         let io = Box::new(StartHandshake::from_parts(hello, io).into_stream(Arc::new(config)).await?);
-        connection.tls = Some(TlsSession { server_name, has_verified_client });
+        connection.tls = Some(TlsSession { server_name, client_authorities });
         Ok(match stream {
             Some(rule) => Handshake::Stream(io, rule),
             None => Handshake::Http(io),

@@ -83,8 +83,11 @@ impl Services {
                 services.iter().flat_map(|service| self.upstreams.of_service(service)).for_each(refresh);
             }
             change = self.policies.next() => {
-                let namespace = ObjectKey::of(&**change?.object()).namespace;
-                self.upstreams.of_namespace(&namespace).for_each(refresh);
+                let (change, mut comes_or_goes) = (change?, false);
+                for change in [change].into_iter().chain(std::iter::from_fn(|| self.policies.try_next())) {
+                    comes_or_goes |= !matches!(change, Change::Updated { .. });
+                }
+                self.upstreams.all().filter(|_| comes_or_goes).for_each(refresh);
             }
         }
         Some(false)
@@ -98,9 +101,14 @@ impl Stores {
         let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
         let routing = routing(&[&*service], &slices, &[] as &[Node]);
         let Some(routed) = routing.services.first() else { return Endpoints::default() };
-        // An ExternalName may lead into any namespace.
-        let has_policies = !self.policies.list_in(&port.namespace).is_empty();
-        let is_isolated = has_policies || routed.external_name.split('.').nth(2) == Some("svc");
+        // Without a selector it may lead to pods of any namespace.
+        let has_selector = routed.external_name.is_empty()
+            && service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
+        let is_isolated = if has_selector {
+            !self.policies.list_in(&port.namespace).is_empty()
+        } else {
+            !self.policies.is_empty()
+        };
         let mut endpoints = Endpoints::of(routed, port.port, &self.node_name, is_isolated);
         endpoints.activation = Activation::of(&service);
         endpoints

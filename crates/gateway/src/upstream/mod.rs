@@ -83,9 +83,8 @@ impl Upstreams {
         self.by_service.get(service).into_iter().flatten().filter_map(Weak::upgrade)
     }
 
-    pub(crate) fn of_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<Upstream>> {
-        let services = self.by_service.iter().filter(move |(key, _)| key.namespace == namespace);
-        services.flat_map(|(_, all)| all).filter_map(Weak::upgrade)
+    pub(crate) fn all(&self) -> impl Iterator<Item = Arc<Upstream>> {
+        self.by_service.values().flatten().filter_map(Weak::upgrade)
     }
 
     /// Forgets those that no rule holds any more.

@@ -19,6 +19,10 @@ use crate::io::BoxIo;
 const IDLE: Duration = Duration::from_secs(2);
 /// Idle connections of one thread to one endpoint; further ones are closed.
 const IDLE_MAX: usize = 256;
+/// Requests at once on a connection of HTTP/2: what servers should allow at least (RFC 9113, 6.5.2).
+const STREAMS_MAX: usize = 100;
+/// Bytes of an answer that wait for its client.
+const BUFFER_BYTES: u32 = 256 << 10;
 /// How often a silent endpoint of HTTP/2 is pinged while it owes answers: gRPC servers hang up on more.
 const PING_PERIOD: Duration = Duration::from_secs(300);
 
@@ -34,7 +38,8 @@ pub(crate) struct PoolKey {
 #[derive(Debug)]
 pub(crate) enum Sender {
     Http1(http1::SendRequest<RequestBody>),
-    Http2(http2::SendRequest<RequestBody>),
+    /// Each request under way has a clone of the `Arc`, and so has the pool.
+    Http2(http2::SendRequest<RequestBody>, Arc<()>),
 }
 
 /// See the module.
@@ -63,9 +68,9 @@ impl Pool {
         let mut state = self.state.lock();
         let idle = state.idle.get_mut(&key)?;
         let index = idle.iter().rposition(|it| it.sender.is_ready())?;
-        if let Idle { sender: Sender::Http2(shared), is_stale } = &mut idle[index] {
-            *is_stale = false;
-            return Some(Sender::Http2(shared.clone()));
+        if let Some(shared) = idle[index].sender.share() {
+            idle[index].is_stale = false;
+            return Some(shared);
         }
         Some(idle.remove(index).sender)
     }
@@ -108,11 +113,17 @@ impl Sender {
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.timer(TokioTimer::new()).keep_alive_interval(PING_PERIOD);
+            // Larger than those of all streams together, so that clients who do not read hold up nobody else.
+            builder.initial_stream_window_size(BUFFER_BYTES).initial_connection_window_size(1 << 30);
             let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
             tokio::spawn(connection);
-            Ok(Self::Http2(sender))
+            Ok(Self::Http2(sender, Arc::default()))
         } else {
-            let (sender, connection) = http1::handshake(io).await.map_err(io::Error::other)?;
+            let (sender, connection) = http1::Builder::new()
+                .max_buf_size(BUFFER_BYTES as usize)
+                .handshake(io)
+                .await
+                .map_err(io::Error::other)?;
             tokio::spawn(connection.with_upgrades());
             Ok(Self::Http1(sender))
         }
@@ -125,14 +136,22 @@ impl Sender {
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
         match self {
             Self::Http1(sender) => sender.try_send_request(request).await,
-            Self::Http2(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender, _) => sender.try_send_request(request).await,
+        }
+    }
+
+    /// The same connection for another request, if it takes several at once.
+    pub(crate) fn share(&self) -> Option<Self> {
+        match self {
+            Self::Http1(_) => None,
+            Self::Http2(sender, users) => Some(Self::Http2(sender.clone(), Arc::clone(users))),
         }
     }
 
     fn is_ready(&self) -> bool {
         match self {
             Self::Http1(sender) => sender.is_ready(),
-            Self::Http2(sender) => !sender.is_closed(),
+            Self::Http2(sender, users) => !sender.is_closed() && Arc::strong_count(users) <= STREAMS_MAX,
         }
     }
 }

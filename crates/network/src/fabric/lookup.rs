@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Fabric;
-use crate::egress::never;
+use crate::egress::out_of_bounds;
 use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
@@ -99,7 +99,8 @@ impl Fabric {
             Some(found.map(|address| address.ip()).collect::<Vec<_>>())
         };
         let found = AbortOnDropHandle::new(self.inner.runtime.spawn(lookup)).await.ok()??;
-        let usable: Vec<IpAddr> = found.into_iter().filter(|address| never(*address).is_none()).collect();
+        let usable: Vec<IpAddr> =
+            found.into_iter().filter(|address| out_of_bounds(*address).is_none()).collect();
         (!usable.is_empty()).then_some(usable)
     }
 }

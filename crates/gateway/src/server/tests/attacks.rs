@@ -89,7 +89,9 @@ async fn rewrites_inject_no_header_and_leave_no_directory() {
     let answer = gateway.get("a", "/statica%20HTTP/1.1%0d%0ax-injected:1", "").await;
     assert_eq!(field(&answer, "request"), Some("GET /files/a%20HTTP/1.1%0d%0ax-injected:1 HTTP/1.1"));
     assert!(!answer.contains("> x-injected") && !answer.contains("> content-length"), "{answer}");
-    assert_eq!(status(&gateway.get("a", "/static../secret", "").await), 400);
+    for path in ["/static../secret", "/static..%2fsecret", "/static..;/secret"] {
+        assert_eq!(status(&gateway.get("a", path, "").await), 400);
+    }
     let answer = gateway.get("a", "/go//evil.test%0d%0aset-cookie:a", "").await;
     assert_eq!(field(&answer, "location"), Some("http://a//evil.test%0d%0aset-cookie:a"));
 }

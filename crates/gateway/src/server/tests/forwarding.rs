@@ -131,6 +131,19 @@ async fn an_answer_that_is_late_or_cut_never_looks_complete() {
 }
 
 #[tokio::test]
+async fn an_upload_that_is_reset_never_looks_complete() {
+    let gateway = Gateway::of_rule(rule("web")).await;
+    let mut sender = gateway.http2().await;
+    let (_answer, mut body) =
+        sender.send_request(Request::post("http://a/cut-upload").body(()).unwrap(), false).unwrap();
+    body.send_data(Bytes::from("half"), false).unwrap();
+    soon(|| (gateway.seen.connections.load(Ordering::Relaxed) > 0).then_some(())).await;
+    body.send_reset(h2::Reason::NO_ERROR);
+    sender.send_request(Request::get("http://a/next").body(()).unwrap(), true).unwrap().0.await.unwrap();
+    assert_eq!(gateway.paths_seen(), ["/next"]);
+}
+
+#[tokio::test]
 async fn a_cookie_keeps_a_client_with_its_endpoint() {
     let affinity = Some(CookieAffinity { name: "s".into(), attributes: "; Path=/".into() });
     let gateway = Gateway::of_rule(Rule { affinity, ..rule("two") }).await;

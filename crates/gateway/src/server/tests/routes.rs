@@ -22,7 +22,8 @@ async fn the_most_specific_host_with_a_matching_path_wins() {
     for (host, path, expected) in [
         ("X.a.test.:80", "/api?q", Some("exact")),
         ("x.a.test", "/other/../%61pi/", Some("prefix")),
-        ("x.a.test", "/apis", Some("one")),
+        ("x.a.test", "/apis", None),
+        ("y.a.test", "/any", Some("one")),
         ("y.x.a.test", "/any", Some("deep")),
         ("a.test", "/any/thing", Some("any")),
         ("a.test", "/", None),

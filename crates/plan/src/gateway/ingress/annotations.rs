@@ -21,9 +21,12 @@ const ACCESS_CONTROL: [&str; 6] = [
     "denylist-source-range",
 ];
 /// Paths that are expressions match from the start, in any case.
-pub(super) const REGEX_START: &str = "(?i)^";
+const REGEX_START: &str = "(?i)^(?:";
 /// Bytes of a compiled expression: each node keeps it, and its size bounds the time of a match.
 const REGEX_BYTES_MAX: usize = 256 << 10;
+/// Bytes of a value, and items of a list. Each path of the Ingress has a copy, on every node.
+const VALUE_BYTES_MAX: usize = 2048;
+const ITEMS_MAX: usize = 64;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_S: u32 = 1_728_000;
@@ -81,9 +84,22 @@ impl Annotations {
     }
 }
 
+/// Bytes of the path that an expression was made of.
+pub(super) fn path_bytes(regex: &str) -> usize {
+    regex.len().saturating_sub(REGEX_START.len() + 1)
+}
+
+/// An expression for all that a backend might take for `path` or for something below it: in any case, with repeated
+/// slashes, with anything behind. Of a path that is an expression itself, the literal beginning counts.
+pub(super) fn guard_regex(path: &str) -> String {
+    let literal =
+        path.split(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).next().unwrap_or_default();
+    format!("{REGEX_START}/+{})", literal.trim_matches('/').replace('/', "/+"))
+}
+
 /// The expression that a path stands for, or why it is none.
 pub(super) fn path_regex(path: &str) -> Result<String, String> {
-    let regex = format!("{REGEX_START}(?:{path})");
+    let regex = format!("{REGEX_START}{path})");
     match regex::RegexBuilder::new(&regex).size_limit(REGEX_BYTES_MAX).build() {
         Ok(_) => Ok(regex),
         // The lines before show the place.
@@ -136,9 +152,15 @@ impl Reader<'_> {
 
     fn cors(&mut self) -> Option<Filter> {
         self.flag("enable-cors").filter(|enabled| *enabled)?;
-        let mut words = |name, default| self.take(name, "a list with commas", list).or_else(|| list(default));
+        // A list that cannot be read must not become the default, which is everybody.
+        let named = self.unread.contains_key("cors-allow-origin");
+        let origins = self.take("cors-allow-origin", "a list with commas, of 64 at most", list);
+        let origins = origins.or_else(|| list(if named { "" } else { "*" }))?;
+        let mut words = |name, default| {
+            self.take(name, "a list with commas, of 64 at most", list).or_else(|| list(default))
+        };
         let mut cors = Cors {
-            origins: words("cors-allow-origin", "*")?,
+            origins,
             methods: words("cors-allow-methods", CORS_METHODS)?,
             headers: words("cors-allow-headers", CORS_HEADERS)?,
             exposed_headers: words("cors-expose-headers", "")?,
@@ -195,6 +217,11 @@ impl Reader<'_> {
 
     fn take<T>(&mut self, name: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let text = self.unread.remove(name)?;
+        if text.len() > VALUE_BYTES_MAX {
+            let message = format!("{PREFIX}{name} is ignored: it has more than {VALUE_BYTES_MAX} bytes");
+            self.problems.push(Problem { reason: "InvalidAnnotation", message });
+            return None;
+        }
         let value = parse(text);
         if value.is_none() {
             let message = format!("{PREFIX}{name} is ignored: expected {expected}, found {text:?}");
@@ -238,7 +265,8 @@ fn attribute(text: &str) -> Option<String> {
 }
 
 fn list(text: &str) -> Option<Vec<String>> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(word).collect()
+    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    items.map(word).collect::<Option<Vec<_>>>().filter(|items| items.len() <= ITEMS_MAX)
 }
 
 fn seconds(text: &str) -> Option<Duration> {

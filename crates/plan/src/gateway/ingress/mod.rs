@@ -26,6 +26,9 @@ const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
 /// What requests get whose backend does not exist, as from ingress-nginx.
 const NO_BACKEND: u16 = 503;
 
+/// Paths of one Ingress; further ones are left out.
+const PATHS_MAX: usize = 2000;
+
 /// Finds a Service by namespace and name.
 pub type Services<'a> = &'a dyn Fn(&str, &str) -> Option<Arc<Service>>;
 
@@ -99,9 +102,7 @@ fn precedence(path: &PathMatch) -> (bool, Reverse<usize>) {
         // With the slash that it stands for.
         PathMatch::Prefix(prefix) => (true, Reverse(prefix.len() + 1)),
         PathMatch::StartsWith(text) => (true, Reverse(text.len())),
-        PathMatch::Regex(regex) => {
-            (true, Reverse(regex.len().saturating_sub(annotations::REGEX_START.len())))
-        }
+        PathMatch::Regex(regex) => (true, Reverse(annotations::path_bytes(regex))),
     }
 }
 
@@ -132,8 +133,11 @@ pub fn translate(ingress: &Ingress, services: Services<'_>) -> Translation {
     let certificates = certificates(ingress);
     let translation = Translation { certificates, problems, ..Translation::default() };
     let mut translator = Translator { ingress, services, annotations, translation };
-    for (host, path) in paths(ingress) {
+    for (host, path) in paths(ingress).take(PATHS_MAX) {
         translator.add_path(host_pattern(host), path);
+    }
+    if paths(ingress).nth(PATHS_MAX).is_some() {
+        translator.report("InvalidPath", format!("only the first {PATHS_MAX} paths are served"));
     }
     translator.add_hosts();
     translator.translation
@@ -151,6 +155,8 @@ impl Translator<'_> {
         let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
         let matched = match path.path_type.as_str() {
             "Exact" => PathMatch::Exact(text.to_owned()),
+            // Another Ingress may lead to the same Service by a shorter path.
+            _ if self.annotations.needs_access_control => PathMatch::Regex(annotations::guard_regex(text)),
             _ if self.annotations.uses_regex => match annotations::path_regex(text) {
                 Ok(regex) => PathMatch::Regex(regex),
                 Err(why) => return self.report("InvalidPath", format!("path {text} is left out: {why}")),
@@ -188,7 +194,7 @@ impl Translator<'_> {
         }
         let Some(backend) = &spec.default_backend else { return };
         hosts.retain(|host| *host != Host::Any);
-        for host in hosts.into_iter().chain([Host::Any]) {
+        for host in hosts.into_iter().take(PATHS_MAX).chain([Host::Any]) {
             let rule = Rule { affinity: self.annotations.affinity("/"), ..self.rule(&host, backend) };
             self.translation.default_routes.push(route(host, PathMatch::default(), rule));
         }

@@ -147,3 +147,12 @@ fn access_control_that_is_not_enforced_closes_the_route() {
     let (rule, problems) = annotated(&[("auth-url", "https://login.test/")]);
     assert_eq!((&rule.backends[0].target, &problems[..]), (&Err(503), &["UnsupportedAccessControl"][..]));
 }
+
+#[test]
+fn a_closed_route_has_no_way_around_it() {
+    let guarded = ingress("a", &[("ImplementationSpecific", "/app/admin(?!x)")], &[("auth-type", "basic")]);
+    let PathMatch::Regex(regex) = &translate(&guarded, &services).routes[0].matcher.path else { panic!() };
+    let regex = regex::Regex::new(regex).unwrap();
+    assert!(["/app/admin", "//app//Admin;x", "/app/admin%2fx"].iter().all(|path| regex.is_match(path)));
+    assert!(!regex.is_match("/app/public"));
+}
