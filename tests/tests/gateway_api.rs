@@ -67,9 +67,8 @@ pub async fn answers(cluster: &Cluster, url: &str, tls: Option<&ClientConfig>, t
     .await
 }
 
-/// Applies an object of the Gateway API in `default`, once its kind is there. `spec` is YAML.
+/// Applies an object of the Gateway API. `metadata` and `spec` are YAML, without their braces.
 pub async fn apply(cluster: &Cluster, kind: &str, metadata: &str, spec: &str) -> Result<()> {
-    eventually("the class", || get(cluster, format!("{GROUP}/gatewayclasses/coracle"))).await?;
     let manifest = format!(
         "{{apiVersion: gateway.networking.k8s.io/v1, kind: {kind}, metadata: {{{metadata}}}, spec: {{{spec}}}}}"
     );

@@ -1,6 +1,7 @@
 //! The informers that a translation of the Gateway API reads, for controllers and gateways alike. Only Gateways and
 //! their classes are watched until there is a Gateway of ours, so a cluster without one pays next to nothing.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use coracle_plan::gateway::api::objects::{
 };
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _, select_all};
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
 
 use crate::driver::{Controller, Driver};
 use crate::informer::{Change, Informer, Informers, Object};
@@ -34,6 +35,7 @@ pub struct GatewayApi {
     policies: Informer<BackendTlsPolicy>,
     services: Informer<Service>,
     namespaces: Informer<Namespace>,
+    nodes: Informer<Node>,
 }
 
 /// Whether there is a Gateway of one of our classes, once that is known.
@@ -87,6 +89,7 @@ impl GatewayApi {
             policies: informers.get(),
             services: informers.get(),
             namespaces: informers.get(),
+            nodes: informers.get(),
         };
         Box::pin(async move {
             tokio::join!(
@@ -98,6 +101,7 @@ impl GatewayApi {
                 synced_or_absent(client, &api.policies),
                 api.services.synced(),
                 api.namespaces.synced(),
+                api.nodes.synced(),
             );
             api
         })
@@ -132,6 +136,10 @@ impl GatewayApi {
             changes(&self.policies, |_| true),
             changes(&self.namespaces, |_| true),
             changes(
+                &self.nodes,
+                |change| !matches!(change, Change::Updated { old, new } if addresses(old) == addresses(new)),
+            ),
+            changes(
                 &self.services,
                 |change| !matches!(change, Change::Updated { old, new } if old.spec == new.spec),
             ),
@@ -158,6 +166,17 @@ impl Lookup for GatewayApi {
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
         self.namespaces.get(None, name)
     }
+
+    fn is_node_address(&self, address: IpAddr) -> bool {
+        self.nodes
+            .list()
+            .iter()
+            .any(|node| addresses(node).iter().any(|it| it.address.parse() == Ok(address)))
+    }
+}
+
+fn addresses(node: &Node) -> &[NodeAddress] {
+    node.status.as_ref().and_then(|status| status.addresses.as_deref()).unwrap_or_default()
 }
 
 /// Yields once for all changes of an informer that wait, if one of them is relevant.

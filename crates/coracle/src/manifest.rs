@@ -5,14 +5,21 @@
 //! earlier document named and this one does not go, and conflicts are won.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use coracle_plan::gateway::api::objects::GROUP;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::GroupVersionKind;
-use kube::discovery::{ApiResource, Scope};
+use kube::discovery::{ApiCapabilities, ApiResource, Scope};
 use serde_json::Value;
 
 /// Largest manifest file, in bytes: the API server's own limit for a body.
 pub const FILE_BYTES_MAX: u64 = 3 * 1024 * 1024;
+
+/// How long a kind of the Gateway API is waited for; then its document is refused.
+const GATEWAY_API_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the server is asked meanwhile.
+const GATEWAY_API_POLL: Duration = Duration::from_millis(50);
 
 /// Who writes, in managedFields.
 const FIELD_MANAGER: &str = "coracle-up";
@@ -149,11 +156,25 @@ pub async fn apply(client: &kube::Client, document: &Document) -> Result<Dynamic
         what: format!("{} {name}", document.gvk.kind),
         message: coracle_client::api_message(&e),
     };
-    let (resource, capabilities) =
-        kube::discovery::pinned_kind(client, &document.gvk).await.map_err(refused)?;
+    let (resource, capabilities) = discover(client, &document.gvk).await.map_err(refused)?;
     let api = api_of(client, document, &resource, &capabilities.scope);
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
     api.patch(&name, &parameters, &Patch::Apply(&document.object)).await.map_err(refused)
+}
+
+/// The kinds of the Gateway API come just after the first node, and are waited for.
+async fn discover(
+    client: &kube::Client,
+    kind: &GroupVersionKind,
+) -> kube::Result<(ApiResource, ApiCapabilities)> {
+    let deadline = Instant::now() + GATEWAY_API_TIMEOUT;
+    loop {
+        let found = kube::discovery::pinned_kind(client, kind).await;
+        if found.is_ok() || kind.group != GROUP || Instant::now() >= deadline {
+            return found;
+        }
+        tokio::time::sleep(GATEWAY_API_POLL).await;
+    }
 }
 
 fn api_of(

@@ -69,11 +69,8 @@ impl Cors {
         if self.allows_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
-        let is_for_all = !self.allows_credentials && self.origins.iter().any(|it| it == "*");
-        headers.insert(
-            ACCESS_CONTROL_ALLOW_ORIGIN,
-            if is_for_all { HeaderValue::from_static("*") } else { origin.clone() },
-        );
+        // Never `*`, which the Gateway API forbids where the request has credentials.
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         if let Some(exposed) = &self.exposed_headers {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
         }

@@ -21,6 +21,7 @@ use coracle_plan::gateway::nodes::OpenPorts;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::accept::Acceptor;
@@ -46,6 +47,8 @@ pub(crate) struct Server {
     open: BTreeMap<Bind, (Arc<Port>, DropGuard)>,
     /// Those that could not be opened.
     closed: BTreeMap<Bind, Router>,
+    /// The tasks that own the sockets of ports. One outlives its port by a moment.
+    acceptors: BTreeMap<Bind, JoinHandle<()>>,
     connections: Arc<Semaphore>,
     connections_max: u32,
     workers: Option<Arc<Workers>>,
@@ -68,6 +71,7 @@ impl Server {
             shared,
             open: BTreeMap::new(),
             closed: BTreeMap::new(),
+            acceptors: BTreeMap::new(),
             connections: Arc::new(Semaphore::new(connections_max as usize)),
             connections_max,
             workers: None,
@@ -90,7 +94,13 @@ impl Server {
     /// Tries to open those that are not open.
     pub(crate) fn open_ports(&mut self) -> Vec<PortProblem> {
         let mut problems = Vec::new();
+        self.acceptors.retain(|_, acceptor| !acceptor.is_finished());
         for (bind, router) in std::mem::take(&mut self.closed) {
+            // The socket that is still closing would be taken for a stranger's, and a stand-in opened for good.
+            if self.acceptors.contains_key(&bind) {
+                self.closed.insert(bind, router);
+                continue;
+            }
             match self.listen(bind, &mut problems) {
                 Ok((listener, workers)) => self.serve(bind, router, listener, workers),
                 Err(error) => {
@@ -103,8 +113,11 @@ impl Server {
                 }
             }
         }
-        let closed =
-            self.closed.keys().filter(|(address, _)| address.is_none()).map(|(_, number)| (*number, None));
+        let closed = self
+            .closed
+            .keys()
+            .filter(|bind| bind.0.is_none() && !self.acceptors.contains_key(bind))
+            .map(|(_, number)| (*number, None));
         let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.open_as)));
         self.shared.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
         problems
@@ -158,7 +171,7 @@ impl Server {
         let (shared, tls, connections) =
             (Arc::clone(&self.shared), Arc::clone(&self.tls), Arc::clone(&self.connections));
         let acceptor = Acceptor { shared, port, tls, connections, workers: workers.handles(), stop };
-        workers.within(|| tokio::spawn(Arc::new(acceptor).run(listener)));
+        self.acceptors.insert(bind, workers.within(|| tokio::spawn(Arc::new(acceptor).run(listener))));
     }
 }
 

@@ -5,6 +5,7 @@
 mod announce;
 mod services;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,6 +92,7 @@ async fn first_route(clients: &Clients) -> Option<()> {
 /// The loop's state.
 struct Sync {
     node_name: String,
+    node_ip: IpAddr,
     informers: Informers,
     recorder: Recorder,
     shared: Arc<Shared>,
@@ -124,6 +126,7 @@ impl Sync {
         );
         Self {
             node_name: config.node_name.clone(),
+            node_ip: config.node_ip,
             recorder: Recorder::new(clients.client.clone(), COMPONENT, &config.node_name),
             gateway_api: None,
             gateway_api_changes: gateway_api::follow(clients.client.clone(), informers.clone()),
@@ -198,7 +201,7 @@ impl Sync {
             Purpose::Identity => Some(certificates.key(reference).is_some()),
             Purpose::Authority => Some(!certificates.authorities(std::slice::from_ref(reference)).is_empty()),
         });
-        translation.listeners()
+        translation.listeners(self.node_ip)
     }
 
     fn build(&mut self, server: &mut Server) {

@@ -83,6 +83,7 @@ impl Gateway {
             settings: config.settings,
             network: config.network,
             certificates: Certificates::default(),
+            challenges: crate::challenges::Challenges::default(),
             open_ports: ArcSwap::default(),
         });
         let (mut server, mut upstreams) = (Server::new(Arc::clone(&shared), node_ip), Upstreams::default());

@@ -68,8 +68,7 @@ fn conflict(
     parents: &[Parent<'_>],
 ) -> Option<Fault> {
     let (a, b, port) = (&parents[served.parent], &parents[listener.parent], served.spec.port);
-    let shares_address = || a.addresses.iter().any(|address| b.addresses.contains(address));
-    if listener.spec.port != port || listener.spec.protocol == "UDP" || !shares_address() {
+    if listener.spec.port != port || listener.spec.protocol == "UDP" || !a.shares_address_with(b) {
         return None;
     }
     let has_tls = |it: &ResolvedListener<'_>| matches!(it.spec.protocol.as_str(), "HTTPS" | "TLS");

@@ -20,6 +20,8 @@ pub(super) struct Parent<'a> {
     pub(super) refusal: Option<Fault>,
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
+    /// Whether it names a node's address, where it meets the Gateways that name none.
+    names_node: bool,
     /// What the Gateway presents to backends.
     pub(super) client_certificate: Result<Option<Reference>, Fault>,
 }
@@ -61,6 +63,7 @@ impl<'a> Parent<'a> {
             gateway,
             set: None,
             refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
+            names_node: addresses.iter().flatten().flatten().any(|it| resolver.lookup.is_node_address(*it)),
             addresses: addresses.unwrap_or_default(),
             client_certificate: certificate.transpose(),
         }
@@ -92,6 +95,13 @@ impl<'a> Parent<'a> {
         let Referrer { kind, namespace } = self.referrer();
         let name = self.set.map_or(self.gateway.name(), |set| set.name());
         reference.name == name && reference.is(GROUP, kind) && reference.namespace_or(local) == namespace
+    }
+
+    pub(super) fn shares_address_with(&self, other: &Self) -> bool {
+        let meets = |a: &Self, b: &Self| a.names_node && b.addresses.contains(&None);
+        meets(self, other)
+            || meets(other, self)
+            || self.addresses.iter().any(|it| other.addresses.contains(it))
     }
 
     pub(super) fn shares_gateway_with(&self, other: &Self) -> bool {

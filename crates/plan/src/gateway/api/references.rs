@@ -2,6 +2,7 @@
 //! crosses namespaces is followed only where a ReferenceGrant allows it, and never tells whether its target exists.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Service};
@@ -17,6 +18,8 @@ pub trait Lookup {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
     /// The Namespace of this name.
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>>;
+    /// Whether a Node has this address.
+    fn is_node_address(&self, address: IpAddr) -> bool;
 }
 
 /// Whether gateways can use a certificate for a purpose; `None` if they do not have it.

@@ -1,6 +1,7 @@
 //! The translation, from objects to listeners and statuses. Objects get their defaults from the real definitions.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::gateway::CONTROLLER;
 use crate::gateway::nodes::{GatewayNode, OpenPorts};
 use crate::gateway::table::{Filter, Host, Listener, PathMatch, Protocol, Route, Trust};
 
+const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+
 /// Every Service but `absent` exists, with ports 80 (`web`) and 81 (`h2c`); so does every certificate but `absent`,
 /// and `broken` is invalid. Each Namespace has the label `team` with its name.
 struct Cluster;
@@ -24,6 +27,10 @@ impl Lookup for Cluster {
         let ports = json!([{"name": "web", "port": 80}, {"name": "h2c", "port": 81, "appProtocol": "kubernetes.io/h2c"}]);
         (name != "absent")
             .then(|| Arc::new(serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap()))
+    }
+
+    fn is_node_address(&self, address: IpAddr) -> bool {
+        address == NODE
     }
 
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
@@ -94,7 +101,7 @@ impl World {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        translate(&self.objects()).listeners()
+        translate(&self.objects()).listeners(NODE)
     }
 
     /// Those of the first listener.
@@ -107,8 +114,7 @@ impl World {
 
     /// The statuses that are written, by the names of their objects.
     fn writes(&self, at_s: i64) -> BTreeMap<String, Value> {
-        let node =
-            GatewayNode { address: [10, 0, 0, 1].into(), ports: OpenPorts::parse("80=8080,443=443,22=") };
+        let node = GatewayNode { address: NODE, ports: OpenPorts::parse("80=8080,443=443,22=") };
         let patches = status::of_objects(&translate(&self.objects()), &[node]);
         let entry = |write: &Write| match write {
             Write::Patch { target, patch: Patch::Merge(body), .. } => {
@@ -333,6 +339,16 @@ fn gateways_share_a_port_unless_their_listeners_differ() {
     let verifying = json!({"frontend": {"default": {"validation": {"caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]}}}});
     for (spec, conflict, listeners) in [
         (json!({"listeners": [listener("l", 443, "HTTPS", "x.test")]}), "", 1),
+        (
+            json!({"listeners": [listener("l", 443, "HTTPS", "x.test")], "addresses": [{"value": NODE}]}),
+            "",
+            1,
+        ),
+        (
+            json!({"listeners": [listener("l", 443, "HTTP", "")], "addresses": [{"value": NODE}]}),
+            "ProtocolConflict",
+            1,
+        ),
         (json!({"listeners": [listener("l", 443, "TLS", "y.test")]}), "", 2),
         (json!({"listeners": [listener("l", 443, "TLS", "x.test")]}), "ProtocolConflict", 1),
         (json!({"listeners": [listener("l", 443, "HTTP", "y.test")]}), "ProtocolConflict", 1),

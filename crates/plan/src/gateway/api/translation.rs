@@ -55,14 +55,15 @@ impl<'a> Translation<'a> {
         &self.certificates
     }
 
-    /// The listeners of the routing table.
+    /// The listeners of the routing table of the node that has this address.
     #[must_use]
-    pub fn listeners(&self) -> Vec<Listener> {
+    pub fn listeners(&self, node: IpAddr) -> Vec<Listener> {
         let mut merged: BTreeMap<(Option<IpAddr>, u16, &Host), Vec<usize>> = BTreeMap::new();
         for (index, listener) in
             self.listeners.iter().enumerate().filter(|(_, listener)| listener.is_served())
         {
             for &address in &self.parents[listener.parent].addresses {
+                let address = address.filter(|address| *address != node);
                 merged.entry((address, listener.spec.port, &listener.host)).or_default().push(index);
             }
         }
