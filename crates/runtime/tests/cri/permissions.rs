@@ -115,7 +115,7 @@ async fn paths_are_masked_and_read_only() {
     let paths = |text: &str| text.split(' ').map(str::to_owned).collect();
     let security = LinuxContainerSecurityContext {
         masked_paths: paths(
-            "/bin/date /data/secret /data/hidden /proc/kcore /proc/mounts /sys/firmware /sys/fs/cgroup/memory.max",
+            "/usr/bin/coreutils /data/secret /data/hidden /proc/kcore /proc/mounts /sys/firmware /sys/fs/cgroup/memory.max",
         ),
         readonly_paths: paths("/tmp /data/kept /data/fixed /proc/sys /nowhere"),
         ..Default::default()
@@ -126,11 +126,12 @@ async fn paths_are_masked_and_read_only() {
         ("cat /data/secret /proc/mounts /sys/fs/cgroup/memory.max; ls /data/hidden", ""),
         ("cat /data/kept/file /data/fixed; touch /data/new /new", "texttext"),
         ("grep -c -e '^proc /proc ' -e '^cgroup2 ' -e '^hostfs /data ' /proc/self/mounts", "3\n"),
-        ("/bin/date 2>/dev/null; echo $?", "126\n"),
         ("touch /tmp/a", "touch: /tmp/a: Read-only file system\n"),
         ("touch /data/kept/a", "touch: /data/kept/a: Read-only file system\n"),
         ("cp /data/kept/file /data/fixed 2>&1 | grep -c Read-only", "1\n"),
     ] {
         assert_eq!(says(&node, &id, script).await, expected, "{script}");
     }
+    let refused = exec(&node, &id, &["/usr/bin/coreutils"], 0).await.unwrap_err();
+    assert!(refused.message().contains("masked"), "{refused}");
 }
