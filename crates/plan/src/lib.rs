@@ -10,7 +10,6 @@ pub mod flow;
 pub mod gateway;
 pub mod health_check;
 pub mod kubelet;
-pub mod load_balancer;
 pub mod networkpolicy;
 pub mod node_access;
 pub mod node_selector;

@@ -7,6 +7,8 @@
 //! has at all, as kube-proxy and cluster DNS see it. Objects with text that is no address
 //! or no port lose that part; they never spoil the rest.
 
+pub mod load_balancer;
+
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -16,8 +18,8 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 
-use crate::load_balancer::LoadBalancer;
 use crate::scale_to_zero::Activation;
+use load_balancer::LoadBalancer;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";

@@ -1,8 +1,8 @@
 //! Routing and policies as the node network API carries them. Nothing is decided here.
 
 use coracle_cri::network::v1 as wire;
-use coracle_plan::load_balancer::LoadBalancer;
 use coracle_plan::networkpolicy::{Allowance, Block, Peers, PodRules, PortRange, Rules};
+use coracle_plan::services::load_balancer::LoadBalancer;
 use coracle_plan::services::{Endpoint, HostRoute, Node, Port, Protocol, Routing, Service};
 
 /// The sync request of a routing and of what the node's pods are held to, if that is known.

@@ -1,5 +1,5 @@
 //! Addresses for Services of type LoadBalancer: those of the Ready nodes, where each port is one Service's, or one of a
-//! configured range for each Service. What nodes make of a status is in [`crate::load_balancer`].
+//! configured range for each Service. What nodes make of a status is in [`crate::services::load_balancer`].
 //!
 //! All such Services are planned together, and their statuses are the only state. A Service keeps the ports and the
 //! address that it has; what is free goes to the oldest that asks. There is no finalizer: nothing outside of the cluster
@@ -19,9 +19,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use crate::action::{Plan, Severity, Write};
-use crate::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
 use crate::object;
 use crate::scale_to_zero::ACTIVATION;
+use crate::services::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
 
 /// On a Node that is to be no load balancer.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
