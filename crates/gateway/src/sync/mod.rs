@@ -42,6 +42,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Pauses after a port could not be opened, doubling. One that has just been closed is free in a moment.
 const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
+/// How long ports wait for certificates at the start.
+const SECRETS_PATIENCE: Duration = Duration::from_secs(2);
 /// Reported as the source of events.
 const COMPONENT: &str = "gateway";
 
@@ -146,6 +148,7 @@ impl Sync {
     async fn run(mut self, server: &mut Server) -> Option<()> {
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
         let mut namespace = self.informers.get::<Namespace>().only(copies::is_readable).subscribe();
+        self.load_secrets().await;
         let (mut is_stale, mut next_build) = (true, Instant::now());
         let (mut next_open, mut open_pause) = (Instant::now(), PORT_RETRY_MIN);
         loop {
@@ -173,6 +176,22 @@ impl Sync {
                 }
             }
         }
+    }
+
+    /// Before ports open: after a restart the first clients would get a self-signed certificate otherwise.
+    async fn load_secrets(&mut self) {
+        let namespaces = self.informers.get::<Namespace>().only(copies::is_readable);
+        let load = async {
+            namespaces.synced().await;
+            let secrets = namespaces.get(None, NAMESPACE).map(|_| self.informers.get_in::<Secret>(NAMESPACE))?;
+            secrets.synced().await;
+            Some(secrets.subscribe())
+        };
+        let Ok(Some(mut secrets)) = tokio::time::timeout(SECRETS_PATIENCE, load).await else { return };
+        while let Some(change) = secrets.try_next() {
+            self.take_secret(change);
+        }
+        self.secrets = Some(secrets);
     }
 
     /// Says whether the change can bear on the table: listeners need their certificates, and challenges their ports.
