@@ -24,10 +24,11 @@ pub fn init(verbosity: u8, format: Format) {
         1 => "info",
         _ => "debug",
     };
+    // rustls warns of odd handshakes, with which any client of the gateway could fill the log.
     // Libraries stay at warnings unless RUST_LOG says otherwise. openraft warns of every
     // caller that did not wait for its answer.
     let default = format!(
-        "warn,openraft=error,coracle={level},{}",
+        "warn,openraft=error,rustls::msgs=error,coracle={level},{}",
         OWN_CRATES.map(|c| format!("{c}={level}")).join(",")
     );
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));

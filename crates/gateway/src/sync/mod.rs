@@ -183,7 +183,8 @@ impl Sync {
         let namespaces = self.informers.get::<Namespace>().only(copies::is_readable);
         let load = async {
             namespaces.synced().await;
-            let secrets = namespaces.get(None, NAMESPACE).map(|_| self.informers.get_in::<Secret>(NAMESPACE))?;
+            let secrets =
+                namespaces.get(None, NAMESPACE).map(|_| self.informers.get_in::<Secret>(NAMESPACE))?;
             secrets.synced().await;
             Some(secrets.subscribe())
         };
