@@ -53,10 +53,17 @@ pub fn pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
-/// The kubeconfig to use: the first that is there of a list such as `KUBECONFIG`, or else that of the data directory.
+/// The kubeconfig to use: the first that is there of a list such as `KUBECONFIG`, or without a list that of the data directory.
 pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf {
-    let mut listed = given.into_iter().flat_map(std::env::split_paths);
-    listed.find(|path| path.is_file()).unwrap_or_else(|| data_dir.join("kubeconfig"))
+    let listed: Vec<PathBuf> =
+        given.into_iter().flat_map(std::env::split_paths).filter(|it| !it.as_os_str().is_empty()).collect();
+    // One that is mistyped must not lead to another cluster.
+    listed
+        .iter()
+        .find(|path| path.is_file())
+        .or(listed.first())
+        .cloned()
+        .unwrap_or_else(|| data_dir.join("kubeconfig"))
 }
 
 /// Lets `puller` reach the registry of the cluster that a kubeconfig names, and says who its user is there.

@@ -21,7 +21,7 @@ pub struct RunArgs {
     #[arg(long, short)]
     pub namespace: Option<String>,
     /// Host name at which it answers; may be given several times. Default: NAME.localhost.
-    #[arg(long = "host", value_name = "HOST")]
+    #[arg(long = "host", value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub hosts: Vec<String>,
     /// The port at which the program listens.
     #[arg(long, default_value_t = 8080, value_parser = clap::value_parser!(u16).range(1..))]
@@ -33,7 +33,7 @@ pub struct RunArgs {
     #[arg(long, conflicts_with = "scale_to_zero", value_parser = clap::value_parser!(u16).range(1..))]
     pub replicas: Option<u16>,
     /// Run as many pods as requests need, and none after this long without any, such as 5m.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = idle_time)]
     pub scale_to_zero: Option<Duration>,
     /// Who signs a certificate for the hosts. Without one, HTTPS has a self-signed one.
     #[arg(long, value_enum)]
@@ -42,7 +42,7 @@ pub struct RunArgs {
     #[arg(long, value_enum, default_value = "none", num_args = 0..=1, require_equals = true, default_missing_value = "client")]
     pub dry_run: DryRun,
     /// How --dry-run prints them.
-    #[arg(long, short, value_enum, default_value = "yaml")]
+    #[arg(long, short, value_enum, default_value = "yaml", requires = "dry_run")]
     pub output: Output,
     /// Stay, and put the file in place whenever it changes.
     #[arg(long)]
@@ -92,4 +92,9 @@ fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) =
         text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+fn idle_time(text: &str) -> Result<Duration, String> {
+    duration(text)
+        .and_then(|time| if time.as_secs() > 0 { Ok(time) } else { Err("it must be 1s or more".to_owned()) })
 }

@@ -70,7 +70,11 @@ fn what_cannot_serve_is_told_so() {
     for (content, flags, expected) in [
         (&b"text"[..], &[][..], "is not a WebAssembly module"),
         (HELLO, &["--host", "Not A Host"], "Ingress app:"),
+        (HELLO, &["--kubeconfig", "/no/such"], "no cluster"),
+        (HELLO, &["--name", "kubernetes"], "did not make"),
         (CLI, &[], "instead of serving"),
+        (HELLO, &["--name", "other", "--host", "app.localhost"], "belongs to the Ingress default/app"),
+        (HELLO, &["--issuer", "acme"], "waits in vain for a certificate"),
     ] {
         std::fs::write(&file, content).unwrap();
         let said = failure(&data, &[&["run", path], flags].concat());

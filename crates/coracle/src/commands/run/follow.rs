@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
 use kube::api::ListParams;
@@ -20,6 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// What passes sooner is not worth a line.
 const QUIET: Duration = Duration::from_secs(1);
+/// How long [`Stage::Stuck`] is given to pass.
+const STUCK: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reasons for which a container waits that more waiting does not mend.
 const FATAL: [&str; 5] = [
@@ -34,6 +36,8 @@ const FATAL: [&str; 5] = [
 enum Stage {
     /// For what.
     Waits(String),
+    /// For something that does not come by itself, unless that was said of an earlier run.
+    Stuck(String),
     /// At these URLs.
     Answers(Vec<String>),
 }
@@ -45,12 +49,15 @@ pub(super) async fn until_it_answers(
     image: &str,
     patience: Duration,
 ) -> Result<Vec<String>> {
-    let (began, mut said) = (Instant::now(), String::new());
+    let (began, mut said, mut last_change) = (Instant::now(), String::new(), Instant::now());
     loop {
         let why = match timeout(patience, look(client, application, image)).await {
             Ok(stage) => match stage? {
                 Stage::Answers(urls) => return Ok(urls),
-                Stage::Waits(why) => why,
+                Stage::Stuck(why) if why == said && last_change.elapsed() > STUCK => {
+                    bail!("{} waits in vain for {why}", application.name)
+                }
+                Stage::Waits(why) | Stage::Stuck(why) => why,
             },
             Err(_) => "an answer".to_owned(),
         };
@@ -59,7 +66,7 @@ pub(super) async fn until_it_answers(
         }
         if began.elapsed() > QUIET && said != why {
             eprintln!("waiting for {why}");
-            said = why;
+            (said, last_change) = (why, Instant::now());
         }
         sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
@@ -75,10 +82,13 @@ async fn look(client: &kube::Client, application: &Application<'_>, image: &str)
     }
     let ingress = Api::<Ingress>::namespaced(client.clone(), namespace).get(name).await?;
     let Some((http, https_port)) = gateway(&ingress) else {
-        return Ok(Stage::Waits(
-            "a node whose gateway has its ports open (`kubectl get events` tells why not)".to_owned(),
+        return Ok(Stage::Stuck(
+            "a gateway: no node runs one, or its ports are taken (`kubectl get events` tells)".to_owned(),
         ));
     };
+    if let Some(stage) = certificate(client, application, &ingress).await? {
+        return Ok(stage);
+    }
     if let Some(refusal) = ask(http, &hosts[0].replace('*', "any")).await? {
         return Ok(Stage::Waits(format!("the gateway, which says: {refusal}")));
     }
@@ -89,6 +99,28 @@ async fn look(client: &kube::Client, application: &Application<'_>, image: &str)
         .iter()
         .flat_map(|host| [url("https", host, https_port, 443), url("http", host, http.port(), 80)]);
     Ok(Stage::Answers(urls.collect()))
+}
+
+/// `None` where the application has its certificate, or asks for none.
+async fn certificate(
+    client: &kube::Client,
+    application: &Application<'_>,
+    ingress: &Ingress,
+) -> Result<Option<Stage>> {
+    let Some(name) = application.secret_name() else { return Ok(None) };
+    if Api::<Secret>::namespaced(client.clone(), &application.namespace).get_opt(&name).await?.is_some() {
+        return Ok(None);
+    }
+    let about = ListParams::default()
+        .fields(&format!("involvedObject.uid={}", ingress.metadata.uid.as_deref().unwrap_or_default()));
+    let events = Api::<Event>::namespaced(client.clone(), &application.namespace).list(&about).await?;
+    let told = events
+        .into_iter()
+        .filter(|it| matches!(it.reason.as_deref(), Some("CannotIssue" | "IssuingFailed" | "OrderDelayed")));
+    Ok(Some(match told.max_by_key(|event| event.last_timestamp.clone()) {
+        Some(event) => Stage::Stuck(format!("a certificate: {}", event.message.unwrap_or_default())),
+        None => Stage::Waits("a certificate".to_owned()),
+    }))
 }
 
 /// As `kubectl rollout status` decides it.

@@ -9,17 +9,18 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::api_message;
+use coracle_client::{ObjectKey, api_message};
 use coracle_images::{CLUSTER_REGISTRY, Credentials, Facts, Progress, Puller};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::Api;
+use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use self::objects::Application;
+use self::objects::{Application, MANAGED_BY};
 use super::told_to_stop;
 use crate::cli::{DryRun, Output, RunArgs};
 use crate::images::{join_registry, kubeconfig_path, open_images, puller};
 
-/// Who writes, in managedFields.
-const FIELD_MANAGER: &str = "coracle-run";
 /// How often a watched file is looked at. It is taken when it was the same twice, so not while it is written.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
 
@@ -82,12 +83,16 @@ impl Deployer<'_> {
     async fn deploy(&self, file: Option<&Path>) -> Result<()> {
         let module = file.map(read_module).transpose()?;
         let image = image(&self.application, self.arguments, module.as_deref());
+        let objects = self.application.objects(&image);
+        self.check_hosts().await?;
+        for object in &objects {
+            self.check_owner(object).await?;
+        }
         if let Some(module) = module {
             let progress = Progress::default();
             let pushed = self.registry.push_module(module.into(), &image, &self.credentials, &progress).await;
             pushed.with_context(|| format!("pushing {image}"))?;
         }
-        let objects = self.application.objects(&image);
         // First as a dry run, so that a mistake in one leaves none behind.
         for options in ["&dryRun=All", ""] {
             for object in &objects {
@@ -101,22 +106,63 @@ impl Deployer<'_> {
         Ok(out.flush()?)
     }
 
+    /// The older Ingress would go on answering for a host.
+    async fn check_hosts(&self) -> Result<()> {
+        let Application { namespace, name, hosts, .. } = &self.application;
+        // Who may not see other namespaces learns of it by an event.
+        let Ok(ingresses) = Api::<Ingress>::all(self.client.clone()).list(&ListParams::default()).await
+        else {
+            return Ok(());
+        };
+        for other in ingresses.iter().filter(|it| ObjectKey::of(*it) != ObjectKey::new(namespace, name)) {
+            let mut roots = coracle_plan::gateway::ingress::paths(other)
+                .filter(|(_, it)| it.path.as_deref().unwrap_or("/") == "/");
+            if let Some((host, _)) = roots.find(|(host, _)| hosts.iter().any(|own| own == host)) {
+                bail!("{host} belongs to the Ingress {}: choose another with --host", ObjectKey::of(other));
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_owner(&self, object: &Value) -> Result<()> {
+        // Other failures are those of applying it too, and are told then.
+        let Ok(existing) =
+            self.client.request_text(http::Request::get(self.path(object)).body(Vec::new())?).await
+        else {
+            return Ok(());
+        };
+        if serde_json::from_str::<Value>(&existing)?["metadata"]["labels"][MANAGED_BY.0] != MANAGED_BY.1 {
+            bail!(
+                "there is a {} {} that `coracle run` did not make: choose another --name",
+                kind(object),
+                self.application.name
+            );
+        }
+        Ok(())
+    }
+
     async fn apply(&self, object: &Value, options: &str) -> Result<()> {
-        let (version, kind) =
-            (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
-        let root = if version == "v1" { "api" } else { "apis" };
-        let plural = format!("{}{}", kind.to_lowercase(), if kind.ends_with('s') { "es" } else { "s" });
-        let Application { namespace, name, .. } = &self.application;
-        let path = format!(
-            "/{root}/{version}/namespaces/{namespace}/{plural}/{name}?fieldManager={FIELD_MANAGER}&force=true{options}"
-        );
+        let path = format!("{}?fieldManager={}&force=true{options}", self.path(object), MANAGED_BY.1);
         let request =
             http::Request::patch(path).header(http::header::CONTENT_TYPE, "application/apply-patch+yaml");
         match self.client.request_text(request.body(object.to_string().into_bytes())?).await {
             Ok(_) => Ok(()),
-            Err(error) => bail!("{kind} {name}: {}", api_message(&error)),
+            Err(error) => bail!("{} {}: {}", kind(object), self.application.name, api_message(&error)),
         }
     }
+
+    fn path(&self, object: &Value) -> String {
+        let (version, kind) =
+            (object["apiVersion"].as_str().unwrap_or_default(), kind(object).to_lowercase());
+        let (root, ending) =
+            (if version == "v1" { "api" } else { "apis" }, if kind.ends_with('s') { "es" } else { "s" });
+        let Application { namespace, name, .. } = &self.application;
+        format!("/{root}/{version}/namespaces/{namespace}/{kind}{ending}/{name}")
+    }
+}
+
+fn kind(object: &Value) -> &str {
+    object["kind"].as_str().unwrap_or_default()
 }
 
 /// A module's tag is made of its content, so that a changed one is rolled out and the same one is not.
@@ -128,6 +174,9 @@ fn image(application: &Application<'_>, arguments: &RunArgs, module: Option<&[u8
 
 fn read_module(file: &Path) -> Result<Vec<u8>> {
     let module = std::fs::read(file).with_context(|| file.display().to_string())?;
+    if !module.starts_with(b"\0asm") {
+        bail!("{} is not a WebAssembly module", file.display());
+    }
     match Facts::of(&module) {
         Ok(_) => Ok(module),
         Err(why) => bail!("{} is not a WebAssembly module: {why}", file.display()),

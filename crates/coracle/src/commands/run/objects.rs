@@ -7,6 +7,8 @@ use crate::cli::{Issuer, RunArgs};
 
 /// The label that all its objects and pods have.
 pub(super) const NAME_LABEL: &str = "app.kubernetes.io/name";
+/// The label, and its value, by which its objects are told from others of the same name.
+pub(super) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "coracle-run");
 /// Bytes of a Service's name.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -38,6 +40,11 @@ impl<'a> Application<'a> {
 
     pub(super) fn objects(&self, image: &str) -> [Value; 3] {
         [self.deployment(image), self.service(), self.ingress()]
+    }
+
+    /// The Secret of its certificate, if it asks for one.
+    pub(super) fn secret_name(&self) -> Option<String> {
+        self.arguments.issuer.map(|_| format!("{}-tls", self.name))
     }
 
     fn deployment(&self, image: &str) -> Value {
@@ -86,15 +93,14 @@ impl<'a> Application<'a> {
         if let Some(issuer) = self.arguments.issuer {
             let issuer = if issuer == Issuer::Acme { "acme" } else { "cluster" };
             ingress["metadata"]["annotations"] = json!({"gateway.coracle.dev/issuer": issuer});
-            ingress["spec"]["tls"] =
-                json!([{"hosts": self.hosts, "secretName": format!("{}-tls", self.name)}]);
+            ingress["spec"]["tls"] = json!([{"hosts": self.hosts, "secretName": self.secret_name()}]);
         }
         ingress
     }
 
     fn object(&self, api_version: &str, kind: &str, spec: Value) -> Value {
-        let metadata =
-            json!({"name": self.name, "namespace": self.namespace, "labels": {NAME_LABEL: self.name}});
+        let labels = json!({NAME_LABEL: self.name, MANAGED_BY.0: MANAGED_BY.1});
+        let metadata = json!({"name": self.name, "namespace": self.namespace, "labels": labels});
         json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::Problem;
-use crate::gateway::table::{CookieAffinity, Cors, Filter, HeaderChanges, PathChange, Timeouts};
+use crate::gateway::table::{CookieAffinity, Cors, Filter, HeaderChanges, PathChange, Redirect, Timeouts};
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The annotations that keep clients out.
@@ -142,11 +142,13 @@ impl Reader<'_> {
 
     fn redirect(&mut self) -> Option<Filter> {
         [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, default)| {
-            let url = self.take(name, "a URL", word)?;
+            let is_plain = |url: &String| !url.contains('$') || with_request_uri(url, default).is_some();
+            let url =
+                self.take(name, "a URL, or scheme://host$request_uri", |text| word(text).filter(is_plain))?;
             let code = |text: &str| text.parse().ok().filter(|code| (300..=308).contains(code));
             let status =
                 self.take(&format!("{name}-code"), "a status from 300 to 308", code).unwrap_or(default);
-            Some(Filter::RedirectTo { url, status })
+            Some(with_request_uri(&url, status).map_or(Filter::RedirectTo { url, status }, Filter::Redirect))
         })
     }
 
@@ -243,6 +245,22 @@ impl Reader<'_> {
         report(others, "UnsupportedAnnotation", "that have no effect");
         self.problems
     }
+}
+
+/// The one use of nginx's variables that is common: `https://example.com$request_uri`, also with `$scheme` or `$host`.
+fn with_request_uri(url: &str, status: u16) -> Option<Redirect> {
+    let (scheme, authority) = url.strip_suffix("$request_uri")?.split_once("://")?;
+    let (name, port) = match authority.split_once(':') {
+        Some((name, port)) => (name, Some(port.parse().ok()?)),
+        None => (authority, None),
+    };
+    let scheme = match scheme {
+        "http" | "https" => Some(scheme.to_owned()),
+        "$scheme" => None,
+        _ => return None,
+    };
+    let host = if name == "$host" { None } else { Some(host(name)?) };
+    Some(Redirect { scheme, host, port, path: None, status })
 }
 
 /// Text that can stand in a header or a request line: it has no space and no control character.

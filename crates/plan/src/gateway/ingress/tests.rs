@@ -128,6 +128,7 @@ fn what_has_no_effect_is_reported() {
     for (annotation, reason) in [
         (("rewrite-target", "/a\r\nX-Admin: 1"), "InvalidAnnotation"),
         (("permanent-redirect", "https://b.test/\nSet-Cookie: a"), "InvalidAnnotation"),
+        (("permanent-redirect", "https://b.test/?from=$uri"), "InvalidAnnotation"),
         (("proxy-body-size", "much"), "InvalidAnnotation"),
         (("configuration-snippet", "return 200;"), "UnsupportedAnnotation"),
         (("cors-allow-origin", "*"), "UnsupportedAnnotation"),
@@ -155,4 +156,18 @@ fn a_closed_route_has_no_way_around_it() {
     let regex = regex::Regex::new(regex).unwrap();
     assert!(["/app/admin", "//app//Admin;x", "/app/admin%2fx"].iter().all(|path| regex.is_match(path)));
     assert!(!regex.is_match("/app/public"));
+}
+
+#[test]
+fn a_redirect_can_keep_the_path() {
+    let redirect = Redirect {
+        scheme: Some("https".into()),
+        host: Some("b.test".into()),
+        status: 301,
+        ..Redirect::default()
+    };
+    assert_eq!(
+        annotated(&[("permanent-redirect", "https://b.test$request_uri")]).0.filters,
+        [Filter::Redirect(redirect)]
+    );
 }
