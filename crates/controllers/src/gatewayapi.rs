@@ -16,10 +16,9 @@ use coracle_plan::gateway::api::objects::{GatewayClass, Objects};
 use coracle_plan::gateway::api::status::{self, StatusPatch};
 use coracle_plan::gateway::api::{Purpose, Translation, definitions};
 use coracle_plan::gateway::copies::{self, AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
-use coracle_plan::gateway::nodes::{GatewayNode, PORTS};
+use coracle_plan::gateway::nodes::GatewayNode;
 use coracle_plan::gateway::table::Reference;
 use coracle_plan::gateway::{CLASS, NAMESPACE};
-use coracle_plan::object::annotation;
 use futures::stream::{StreamExt as _, select_all};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret};
@@ -28,6 +27,8 @@ use kube::Api;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use crate::ingress::has_gateway;
 
 /// The pause after a first failure to install; it doubles up to [`BACKOFF_MAX`].
 const INSTALL_RETRY_MIN: Duration = Duration::from_millis(100);
@@ -57,7 +58,7 @@ impl Stages {
     async fn install_with_first_gateway(&self) {
         let nodes = self.informers.get::<Node>();
         nodes.synced().await;
-        let gateways = nodes.only(|node| annotation(&node.metadata, PORTS).is_some());
+        let gateways = nodes.only(has_gateway);
         if gateways.is_empty() {
             self.wanted.send_replace(Some(BTreeSet::new()));
             gateways.subscribe().next().await;

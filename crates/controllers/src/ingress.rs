@@ -113,7 +113,8 @@ pub(crate) fn why_unusable(secret: Option<&Secret>) -> Option<String> {
     Some(format!("cannot be used: {}", coracle_client::chain(&error)))
 }
 
-fn has_gateway(node: &Node) -> bool {
+/// Whether a node runs a gateway, Ready or not.
+pub(crate) fn has_gateway(node: &Node) -> bool {
     object::annotation(&node.metadata, PORTS).is_some()
 }
 

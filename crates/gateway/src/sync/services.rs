@@ -4,17 +4,13 @@ use std::sync::Arc;
 
 use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
 use coracle_plan::gateway::table::ServicePort;
-use coracle_plan::object;
 use coracle_plan::scale_to_zero::Activation;
-use coracle_plan::services::{SERVICE_NAME, routing};
-use k8s_openapi::api::core::v1::{Node, Service};
+use coracle_plan::services::{SERVICE_NAME, service_of_slice, service_routing, slice_bucket};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 use crate::upstream::{Endpoints, Upstream, Upstreams};
-
-/// Index of EndpointSlices by `namespace/service`.
-const BY_SERVICE: &str = "gateway-service";
 
 /// See the module.
 pub(super) struct Services {
@@ -41,9 +37,7 @@ impl Services {
             slices: informers.get(),
             policies: informers.get(),
         };
-        stores
-            .slices
-            .add_index(BY_SERVICE, |slice| service_of(slice).iter().map(ObjectKey::to_string).collect());
+        stores.slices.add_index(SERVICE_NAME, slice_bucket);
         tokio::join!(stores.services.synced(), stores.slices.synced(), stores.policies.synced());
         Self {
             upstreams: Upstreams::default(),
@@ -78,7 +72,9 @@ impl Services {
             }
             change = self.slices.next() => {
                 let change = change?;
-                let mut services: Vec<_> = change.old().into_iter().chain([change.object()]).filter_map(|it| service_of(it)).collect();
+                let slices = change.old().into_iter().chain([change.object()]);
+                let services = slices.filter_map(|slice| service_of_slice(slice));
+                let mut services: Vec<_> = services.map(|(namespace, name)| ObjectKey::new(namespace, name)).collect();
                 services.dedup();
                 services.iter().flat_map(|service| self.upstreams.of_service(service)).for_each(refresh);
             }
@@ -98,9 +94,8 @@ impl Stores {
     fn endpoints(&self, port: &ServicePort) -> Endpoints {
         let key = ObjectKey::new(&*port.namespace, &*port.name);
         let Some(service) = self.services.get_key(&key) else { return Endpoints::default() };
-        let slices = self.slices.by_index(BY_SERVICE, &key.to_string());
-        let routing = routing(&[&*service], &slices, &[] as &[Node]);
-        let Some(routed) = routing.services.first() else { return Endpoints::default() };
+        let slices = self.slices.by_index(SERVICE_NAME, &key.to_string());
+        let Some(routed) = service_routing(&service, &slices) else { return Endpoints::default() };
         // Without a selector it may lead to pods of any namespace.
         let has_selector = routed.external_name.is_empty()
             && service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
@@ -109,12 +104,8 @@ impl Stores {
         } else {
             !self.policies.is_empty()
         };
-        let mut endpoints = Endpoints::of(routed, port.port, &self.node_name, is_isolated);
+        let mut endpoints = Endpoints::of(&routed, port.port, &self.node_name, is_isolated);
         endpoints.activation = Activation::of(&service);
         endpoints
     }
-}
-
-fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
-    Some(ObjectKey::new(slice.metadata.namespace.as_deref()?, object::label(&slice.metadata, SERVICE_NAME)?))
 }

@@ -92,7 +92,7 @@ impl<'a> Application<'a> {
         let mut ingress = self.object("networking.k8s.io/v1", "Ingress", spec);
         if let Some(issuer) = self.arguments.issuer {
             let issuer = if issuer == Issuer::Acme { "acme" } else { "cluster" };
-            ingress["metadata"]["annotations"] = json!({"gateway.coracle.dev/issuer": issuer});
+            ingress["metadata"]["annotations"] = json!({coracle_plan::gateway::issuance::ISSUER: issuer});
             ingress["spec"]["tls"] = json!([{"hosts": self.hosts, "secretName": self.secret_name()}]);
         }
         ingress
