@@ -206,8 +206,8 @@ impl Embedded {
         });
     }
 
-    /// Stops serving, writes what is in memory to the state file, and releases the
-    /// directory. A leader has another member lead first, if there is one, and finishes
+    /// Stops serving, writes what is in memory to the state file, and releases the directory
+    /// and the port for peers. A leader has another member lead first, if there is one, and finishes
     /// what it began. Watches end with [`Error::Closed`](crate::Error::Closed). May be
     /// called more than once.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
@@ -225,6 +225,9 @@ impl Embedded {
         self.trouble.give_up();
         self.tasks.close();
         self.tasks.wait().await;
+        if let Some(peers) = &self.peers {
+            peers.net().close().await;
+        }
         let purged = self.flush_and_purge().await;
         if let Err(why) = purged {
             tracing::warn!(why, "the log is left to the next start");

@@ -25,4 +25,9 @@ pub trait PeerNet: Send + Sync + 'static {
     /// # Errors
     /// When nobody can connect any more; a single connection's failure is not one.
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>>;
+
+    /// Stops listening, so that the address is free whoever still holds the store. Nobody accepts meanwhile.
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }

@@ -79,7 +79,7 @@ impl Peers {
         }))
     }
 
-    pub(super) fn net(&self) -> &dyn PeerNet {
+    pub(crate) fn net(&self) -> &dyn PeerNet {
         &*self.0.net
     }
 

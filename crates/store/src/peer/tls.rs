@@ -25,10 +25,15 @@ type Handshake = BoxFuture<'static, io::Result<Box<dyn PeerStream>>>;
 /// The server's configuration must demand client certificates; whoever it lets in is a
 /// member. Servers are known by the host of the address at which they are dialled.
 pub struct TlsPeerNet {
-    listener: TcpListener,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    handshakes: Mutex<FuturesUnordered<Handshake>>,
+    /// `None` once it is closed.
+    incoming: Mutex<Option<Incoming>>,
+}
+
+struct Incoming {
+    listener: TcpListener,
+    handshakes: FuturesUnordered<Handshake>,
 }
 
 impl TlsPeerNet {
@@ -36,10 +41,9 @@ impl TlsPeerNet {
     #[must_use]
     pub fn new(listener: TcpListener, server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Self {
         Self {
-            listener,
             acceptor: server.into(),
             connector: client.into(),
-            handshakes: Mutex::new(FuturesUnordered::new()),
+            incoming: Mutex::new(Some(Incoming { listener, handshakes: FuturesUnordered::new() })),
         }
     }
 
@@ -73,19 +77,24 @@ impl PeerNet for TlsPeerNet {
 
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
         Box::pin(async move {
-            let mut handshakes = self.handshakes.lock().await;
+            let mut incoming = self.incoming.lock().await;
+            let Incoming { listener, handshakes } = incoming.as_mut().ok_or(io::ErrorKind::NotConnected)?;
             loop {
                 tokio::select! {
                     Some(done) = handshakes.next() => match done {
                         Ok(stream) => return Ok(stream),
                         Err(e) => tracing::warn!(error = %e, "a member's handshake failed"),
                     },
-                    accepted = self.listener.accept(), if handshakes.len() < HANDSHAKES_MAX => {
+                    accepted = listener.accept(), if handshakes.len() < HANDSHAKES_MAX => {
                         handshakes.push(self.handshake(accepted?.0));
                     }
                 }
             }
         })
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move { *self.incoming.lock().await = None })
     }
 }
 
