@@ -140,7 +140,7 @@ impl Scene {
 }
 
 fn spawn(program: &Path, arguments: &str) -> Result<Child> {
-    let environment = [("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "15")];
+    let environment = [("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")];
     let mut command = Command::new(program);
     Ok(command
         .args(arguments.split(' '))

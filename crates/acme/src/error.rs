@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use instant_acme::Problem;
+
+/// Of a server's explanation, which goes into events; the rest is cut off.
+const DETAIL_CHARS_MAX: usize = 500;
+
 /// What ended an exchange with an authority, or with who answers its challenges.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -39,4 +44,27 @@ pub enum Error {
     /// There is no authority to verify servers with.
     #[error("cannot set up TLS")]
     Tls(#[from] coracle_pki::Error),
+}
+
+impl Error {
+    /// A refusal by a problem document (RFC 7807).
+    pub(crate) fn refused(problem: &Problem, retry_after: Option<Duration>) -> Self {
+        let short = |text: Option<&str>| text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect();
+        let kind = short(problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()));
+        Self::Refused { kind, detail: short(problem.detail.as_deref()), retry_after }
+    }
+}
+
+impl From<instant_acme::Error> for Error {
+    fn from(error: instant_acme::Error) -> Self {
+        match error {
+            instant_acme::Error::Api(problem) => Self::refused(&problem, None),
+            instant_acme::Error::Timeout(_) => Self::Timeout,
+            // What our transport has answered the library with.
+            instant_acme::Error::Other(other) => {
+                other.downcast().map_or_else(|other| Self::Protocol(other.to_string()), |ours| *ours)
+            }
+            other => Self::Protocol(other.to_string()),
+        }
+    }
 }

@@ -1,135 +1,139 @@
-//! One order, from the names to the certificate (RFC 8555, sections 7.4 and 7.5).
+//! An account, and one order from the names to the certificate (RFC 8555, sections 7.3 to 7.5).
 
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
-use tokio::time::Instant;
+use http::Uri;
+use instant_acme::{AuthorizationStatus, ChallengeType, Identifier, Key, NewOrder, OrderStatus, RetryPolicy};
 
-use crate::account::{Account, base64url, decode, header};
 use crate::certificate::SigningRequest;
-use crate::challenge::{Challenge, ChallengeType};
+use crate::challenge::Challenge;
 use crate::error::Error;
-use crate::transport::{Problem, retry_after};
+use crate::transport::Transport;
 
-/// How long the authority may take to validate one name, or to issue.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(90);
-/// The first pause before the authority is asked again; it doubles, and `Retry-After` lengthens it.
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The pause stops doubling here.
-const POLL_PAUSE_MAX: Duration = Duration::from_secs(8);
+/// How the authority is polled while it validates the names, and while it issues.
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
+
+/// A registered account.
+pub struct Account(instant_acme::Account);
 
 /// An order that the authority has taken.
-pub struct Order<'a> {
-    account: &'a mut Account,
-    url: String,
-    state: State,
-}
+pub struct Order(instant_acme::Order);
 
-/// An order, an authorization or a challenge; each has some of these members.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct State {
-    status: String,
-    error: Option<Problem>,
-    authorizations: Vec<String>,
-    finalize: String,
-    certificate: String,
-    identifier: Value,
-    wildcard: bool,
-    challenges: Vec<State>,
-    r#type: String,
-    url: String,
-    token: String,
-}
+impl Account {
+    /// A key for a new account, PEM.
+    ///
+    /// # Errors
+    /// When the machine has no random numbers.
+    pub fn generate_key() -> Result<String, Error> {
+        Ok(rcgen::KeyPair::generate()?.serialize_pem())
+    }
 
-impl<'a> Order<'a> {
+    /// Finds the account of a key, or registers one, which accepts the authority's terms of service.
+    ///
+    /// # Errors
+    /// When the key is none, or the authority is away or refuses.
+    pub async fn open(
+        transport: Transport,
+        directory: &str,
+        key_pem: &str,
+        email: Option<&str>,
+    ) -> Result<Self, Error> {
+        // The library panics at a directory that is no URL.
+        directory.parse::<Uri>().map_err(instant_acme::Error::from)?;
+        let der = rcgen::KeyPair::from_pem(key_pem).map_err(|_| Error::Key)?.serialize_der();
+        let key = Key::from_pkcs8_der(der.as_slice().into()).map_err(|_| Error::Key)?;
+        let builder = instant_acme::Account::builder_with_http(Box::new(transport));
+        let key = (key, der.try_into().map_err(|_| Error::Key)?);
+        let (account, _) = builder.create_from_key(key, directory.to_owned()).await?;
+        if let Some(email) = email {
+            account.update_contacts(&[&format!("mailto:{email}")]).await?;
+        }
+        Ok(Self(account))
+    }
+
     /// Orders one certificate for all `hosts`.
     ///
     /// # Errors
     /// When the authority is away or refuses.
-    pub async fn place(account: &'a mut Account, hosts: &[String]) -> Result<Self, Error> {
-        let identifiers: Vec<_> = hosts.iter().map(|host| json!({ "type": "dns", "value": host })).collect();
-        let url = account.directory.new_order.clone();
-        let answer = account.post(&url, Some(&json!({ "identifiers": identifiers }))).await?;
-        Ok(Self { url: header(&answer, "location")?, state: decode(&answer)?, account })
+    pub async fn order(&self, hosts: &[String]) -> Result<Order, Error> {
+        let identifiers: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
+        Ok(Order(self.0.new_order(&NewOrder::new(&identifiers)).await?))
     }
+}
 
+impl Order {
     /// One challenge for each name that the account has not proven yet: the first of `preferred` that the authority
     /// offers, and DNS-01 for a wildcard.
     ///
     /// # Errors
-    /// As [`Self::place`], and when it offers none of them.
+    /// As [`Account::order`], and when it offers none of them.
     pub async fn challenges(&mut self, preferred: &[ChallengeType]) -> Result<Vec<Challenge>, Error> {
-        let mut challenges = Vec::new();
-        for url in &self.state.authorizations {
-            let authorization: State = decode(&self.account.post(url, None).await?)?;
-            if authorization.status == "valid" {
+        let (mut challenges, mut authorizations) = (Vec::new(), self.0.authorizations());
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }
-            let host = authorization.identifier["value"].as_str().unwrap_or_default().to_owned();
+            let host = authorization.identifier().to_string().trim_start_matches("*.").to_owned();
+            let authorization_url = authorization.url().to_owned();
             let types = if authorization.wildcard { &[ChallengeType::Dns01] } else { preferred };
-            let offered = |type_: &ChallengeType| {
-                Some((*type_, authorization.challenges.iter().find(|it| it.r#type == type_.name())?))
+            let is_offered =
+                |type_: &&ChallengeType| authorization.challenges.iter().any(|it| it.r#type == **type_);
+            let type_ = types.iter().find(is_offered).cloned();
+            let Some(offer) = type_.and_then(|type_| authorization.challenge(type_)) else {
+                return Err(Error::Protocol(format!(
+                    "it offers no challenge for {host} that can be answered"
+                )));
             };
-            let none = || Error::Protocol(format!("it offers no challenge for {host} that can be answered"));
-            let (type_, offer) = types.iter().find_map(offered).ok_or_else(none)?;
             challenges.push(Challenge {
-                type_,
+                type_: offer.r#type.clone(),
                 host,
                 token: offer.token.clone(),
-                key_authorization: self.account.key_authorization(&offer.token),
-                url: offer.url.clone(),
-                authorization_url: url.clone(),
+                key_authorization: offer.key_authorization(),
+                authorization_url,
             });
         }
         Ok(challenges)
     }
 
-    /// Has the authority check challenges whose answers are published, and waits for its verdicts.
+    /// Has the authority check challenges whose answers are published, and waits for its verdict.
     ///
     /// # Errors
     /// What it found wrong with the first that failed.
     pub async fn validate(&mut self, challenges: &[Challenge]) -> Result<(), Error> {
-        for challenge in challenges {
-            self.account.post(&challenge.url, Some(&json!({}))).await?;
+        let mut authorizations = self.0.authorizations();
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            let published = challenges.iter().find(|it| it.authorization_url == authorization.url());
+            if let Some(mut challenge) = published.and_then(|it| authorization.challenge(it.type_.clone())) {
+                challenge.set_ready().await?;
+            }
         }
-        for challenge in challenges {
-            poll(self.account, &challenge.authorization_url, "valid").await?;
-        }
-        Ok(())
+        let failure = match self.0.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => return Ok(()),
+            Ok(status) => Error::Protocol(format!("the order's status is {status:?}")),
+            Err(error @ instant_acme::Error::Api(_)) => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        Err(self.failed_challenge().await?.unwrap_or(failure))
     }
 
     /// The chain of certificates, PEM.
     ///
     /// # Errors
-    /// As [`Self::place`].
-    pub async fn finalize(self, request: &SigningRequest) -> Result<String, Error> {
-        poll(self.account, &self.url, "ready").await?;
-        self.account.post(&self.state.finalize, Some(&json!({ "csr": base64url(&request.der) }))).await?;
-        let order = poll(self.account, &self.url, "valid").await?;
-        let chain = self.account.post(&order.certificate, None).await?;
-        Ok(String::from_utf8_lossy(chain.body()).into_owned())
+    /// As [`Account::order`].
+    pub async fn finalize(mut self, request: &SigningRequest) -> Result<String, Error> {
+        self.0.finalize_csr(&request.der).await?;
+        Ok(self.0.poll_certificate(&POLLING).await?)
     }
-}
 
-/// Reads an order or an authorization until it has the status `goal`, or one from which it cannot get there.
-async fn poll(account: &mut Account, url: &str, goal: &str) -> Result<State, Error> {
-    let (deadline, mut pause) = (Instant::now() + DECISION_TIMEOUT, POLL_PAUSE_MIN);
-    loop {
-        let answer = account.post(url, None).await?;
-        let state: State = decode(&answer)?;
-        if state.status == goal {
-            return Ok(state);
+    /// An invalid order seldom says why; its challenges do.
+    async fn failed_challenge(&mut self) -> Result<Option<Error>, Error> {
+        let mut authorizations = self.0.authorizations();
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            let challenges = &authorization.refresh().await?.challenges;
+            if let Some(problem) = challenges.iter().find_map(|it| it.error.as_ref()) {
+                return Ok(Some(Error::refused(problem, None)));
+            }
         }
-        if !matches!(state.status.as_str(), "pending" | "processing") {
-            let problem = state.error.or_else(|| state.challenges.into_iter().find_map(|it| it.error));
-            let unexplained =
-                || Error::Protocol(format!("the status is {:?} instead of {goal}", state.status));
-            return Err(problem.map_or_else(unexplained, |problem| problem.into_error(None)));
-        }
-        let next = Instant::now().checked_add(pause.max(retry_after(&answer).unwrap_or_default()));
-        tokio::time::sleep_until(next.filter(|next| *next < deadline).ok_or(Error::Timeout)?).await;
-        pause = (pause * 2).min(POLL_PAUSE_MAX);
+        Ok(None)
     }
 }

@@ -1,18 +1,19 @@
 //! HTTP requests with small answers, bounded in time and size.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{HeaderValue, RETRY_AFTER, USER_AGENT};
-use http::{Request, Response, request};
+use http::{Request, Response, StatusCode, request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use serde::Deserialize;
 
 use crate::Error;
 
@@ -20,20 +21,12 @@ use crate::Error;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Of an answer; a chain of certificates has a few thousand. Beyond it the request fails.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Of a server's explanation, which goes into events; the rest is cut off.
-const DETAIL_CHARS_MAX: usize = 500;
+/// A longer `Retry-After` counts as this.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Sends requests, with or without TLS. Cheap to clone.
 #[derive(Clone)]
 pub struct Transport(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
-
-/// A problem document (RFC 7807).
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Problem {
-    r#type: String,
-    detail: String,
-}
 
 impl Transport {
     /// Trusts the machine's authorities, and those in `ca_pem`.
@@ -67,12 +60,33 @@ impl Transport {
     }
 }
 
-impl Problem {
-    pub(crate) fn into_error(self, retry_after: Option<Duration>) -> Error {
-        let kind =
-            self.r#type.rsplit(':').next().unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect();
-        Error::Refused { kind, detail: self.detail.chars().take(DETAIL_CHARS_MAX).collect(), retry_after }
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let transport = self.clone();
+        Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
+            head.headers.remove(USER_AGENT);
+            let mut request = Request::builder().method(head.method).uri(head.uri);
+            request.headers_mut().into_iter().for_each(|headers| headers.clone_from(&head.headers));
+            let response = transport.send(request, body.to_bytes().into()).await.and_then(for_library);
+            Ok(response.map_err(|error| instant_acme::Error::Other(error.into()))?.map(Full::new).into())
+        })
     }
+}
+
+/// The library would drop a refusal's `Retry-After`, and panics at one that no clock can show. A 400 is left to it:
+/// that may be a stale nonce, which it replaces.
+fn for_library(mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+    if let Some(pause) = retry_after(&response) {
+        response.headers_mut().insert(RETRY_AFTER, pause.as_secs().into());
+    } else {
+        response.headers_mut().remove(RETRY_AFTER);
+    }
+    if response.status() == StatusCode::BAD_REQUEST { Ok(response) } else { successful(response) }
 }
 
 /// The answer, if its status is one of success.
@@ -81,22 +95,23 @@ pub(crate) fn successful(response: Response<Bytes>) -> Result<Response<Bytes>, E
         return Ok(response);
     }
     let mut problem = serde_json::from_slice(response.body()).unwrap_or_else(|_| Problem {
-        detail: String::from_utf8_lossy(response.body()).into_owned(),
-        ..Problem::default()
+        r#type: None,
+        detail: Some(String::from_utf8_lossy(response.body()).into_owned()),
+        status: None,
+        subproblems: Vec::new(),
     });
-    if problem.r#type.is_empty() {
-        problem.r#type = response.status().to_string();
-    }
-    Err(problem.into_error(retry_after(&response)))
+    problem.r#type.get_or_insert_with(|| response.status().to_string());
+    Err(Error::refused(&problem, retry_after(&response)))
 }
 
 /// `Retry-After`, which has seconds or a date.
-pub(crate) fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
+fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER).map(HeaderValue::to_str)?.ok()?;
-    text.parse().ok().map(Duration::from_secs).or_else(|| {
+    let pause = text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
         let date = DateTimeParser::new().parse_timestamp(text).ok()?;
         date.duration_since(Timestamp::now()).try_into().ok()
-    })
+    });
+    pause.map(|pause| pause.min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]
@@ -109,11 +124,13 @@ mod tests {
         for (header, body, message, least_s) in [
             ("120", problem, "rateLimited: too many", Some(120)),
             ("Fri, 01 Jan 2100 00:00:00 GMT", problem, "rateLimited: too many", Some(1_000_000)),
+            ("18446744073709551615", problem, "rateLimited: too many", Some(1_000_000)),
             ("soon", "busy", "429 Too Many Requests: busy", None),
         ] {
             let response =
                 Response::builder().status(429).header(RETRY_AFTER, header).body(body.into()).unwrap();
-            let error = successful(response).unwrap_err();
+            let error = for_library(response).unwrap_err();
+            let error = Error::from(instant_acme::Error::Other(error.into()));
             assert_eq!(error.to_string(), message);
             let Error::Refused { retry_after, .. } = error else { panic!("{error}") };
             assert_eq!(retry_after.map(|it| it.as_secs().min(1_000_000)), least_s);

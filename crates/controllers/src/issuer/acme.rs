@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use coracle_acme::certificate::SigningRequest;
-use coracle_acme::{Account, Challenge, ChallengeType, Order, Transport};
+use coracle_acme::{Account, Challenge, ChallengeType, Transport};
 use coracle_client::driver::Executor;
 use coracle_client::{Informers, api_message, chain};
 use coracle_plan::action::Plan;
@@ -121,8 +121,8 @@ impl AcmeIssuer {
         let AcmeConfig { directory, email, ca_pem, .. } = &self.config;
         let (transport, hosts) = (Transport::new(ca_pem)?, request.hosts.iter().cloned().collect::<Vec<_>>());
         let signing_request = SigningRequest::new(&hosts)?;
-        let mut account = Account::open(transport.clone(), directory, key_pem, email.as_deref()).await?;
-        let mut order = Order::place(&mut account, &hosts).await?;
+        let account = Account::open(transport.clone(), directory, key_pem, email.as_deref()).await?;
+        let mut order = account.order(&hosts).await?;
         let mut preferred = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
         preferred.rotate_left(failures as usize % 2);
         let challenges = order.challenges(&preferred).await?;
@@ -146,7 +146,7 @@ impl AcmeIssuer {
         );
         let mut last = None;
         for challenge in challenges {
-            if let (ChallengeType::Dns01, Some(webhook)) = (challenge.type_, &self.config.dns_webhook) {
+            if let (ChallengeType::Dns01, Some(webhook)) = (&challenge.type_, &self.config.dns_webhook) {
                 challenge
                     .call_dns_webhook(transport, webhook, "present")
                     .await
@@ -155,7 +155,7 @@ impl AcmeIssuer {
                 let alpn = challenge.alpn_certificate()?;
                 plan.write(challenges::publish(
                     &challenge.host,
-                    &challenge.key_authorization,
+                    challenge.key_authorization.as_str(),
                     &alpn.cert_pem,
                     &alpn.key_pem,
                 ));
@@ -194,7 +194,7 @@ impl AcmeIssuer {
 
     async fn clean_up(&self, transport: &Transport, challenges: &[Challenge]) {
         for challenge in challenges {
-            if let (ChallengeType::Dns01, Some(webhook)) = (challenge.type_, &self.config.dns_webhook)
+            if let (ChallengeType::Dns01, Some(webhook)) = (&challenge.type_, &self.config.dns_webhook)
                 && let Err(error) = challenge.call_dns_webhook(transport, webhook, "cleanup").await
             {
                 tracing::warn!(
