@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
 use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
 use crate::datadir::{DataDir, make_private};
-use crate::images::{open_images, puller, pulls};
+use crate::images::{open_ephemeral_images, open_images, puller, pulls};
 use crate::joining::NodeIdentity;
 use crate::masters::{Invitation, Masters, PeerAddress, Record};
 use crate::progress::Progress;
@@ -115,7 +115,11 @@ impl Cluster {
             (None, false) => bail!("a cluster that keeps its state needs a data directory"),
         };
         let images_dir = dir.path().join("images");
-        let images = open_images((!config.ephemeral).then_some(images_dir.as_path()))?;
+        let images = if config.ephemeral {
+            open_ephemeral_images(&images_dir)?
+        } else {
+            open_images(Some(&images_dir))?
+        };
         let images = puller(images, dir.path());
         let servers = start_servers(&config, &dir, progress).await?;
         let mut cluster = Self {

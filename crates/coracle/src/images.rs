@@ -18,10 +18,21 @@ const SYSTEM: &str = "/etc/coracle";
 /// # Errors
 /// When the directory cannot be used.
 pub fn open_images(dir: Option<&Path>) -> Result<Store> {
-    let store = match dir {
+    with_samples(match dir {
         Some(_) => Store::open(dir),
-        None => Store::in_memory(shared_code().as_deref()),
-    };
+        None => Store::ephemeral(None, shared_code().as_deref()),
+    })
+}
+
+/// Opens the image store of an ephemeral cluster in its temporary `dir`, where `coracle image load` reaches it.
+///
+/// # Errors
+/// When the directory cannot be used.
+pub fn open_ephemeral_images(dir: &Path) -> Result<Store> {
+    with_samples(Store::ephemeral(Some(dir), shared_code().as_deref()))
+}
+
+fn with_samples(store: Result<Store, coracle_images::OpenError>) -> Result<Store> {
     let store = store.context("the image store cannot be opened")?;
     coracle_images::samples::register(&store)?;
     Ok(store)

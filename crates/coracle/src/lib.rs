@@ -17,6 +17,7 @@ mod footprint;
 pub mod images;
 pub mod joining;
 pub mod logs;
+pub mod loopback;
 pub mod manifest;
 pub mod masters;
 mod policies;

@@ -177,17 +177,20 @@ impl Store {
         Self::with_code(dir, CodeCache::open(dir.map(|dir| dir.join("code")).as_deref())?)
     }
 
-    /// A store that is gone with the process, but for the code in `code`, which others like it share. Where that
-    /// directory cannot be used there is none.
+    /// A store that is gone with the process, in memory or in a new `dir` that other processes may load images into.
+    /// Only the code in `code` lasts, which others like it share. Where that directory cannot be used there is none.
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn in_memory(code: Option<&Path>) -> Result<Self, OpenError> {
+    pub fn ephemeral(dir: Option<&Path>, code: Option<&Path>) -> Result<Self, OpenError> {
+        if let Some(dir) = dir {
+            disk::create_dir(&dir.join("blobs/sha256"))?;
+        }
         let code = CodeCache::open(code).or_else(|error| {
             tracing::debug!(%error, "compiled code is not kept");
             CodeCache::open(None)
         });
-        Self::with_code(None, code?)
+        Self::with_code(dir, code?)
     }
 
     fn with_code(dir: Option<&Path>, code: CodeCache) -> Result<Self, OpenError> {

@@ -33,7 +33,7 @@ pub use security::SecurityArgs;
 pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
 pub use store::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
 pub use token::{TokenArgs, TokenCommand};
-pub use up::Up;
+pub use up::{NodeIp, ReadyOutput, Up};
 
 /// A Kubernetes cluster in one unprivileged binary; its containers are WebAssembly sandboxes.
 #[derive(Debug, Parser)]

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::{AcmeArgs, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
 
@@ -35,9 +35,15 @@ pub struct Up {
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub bind_address: IpAddr,
     /// Address of the first node, for node ports and the node API; further nodes take the
-    /// following ones.
-    #[arg(long, default_value_t = Ipv4Addr::LOCALHOST)]
-    pub node_ip: Ipv4Addr,
+    /// following ones. `auto` chooses one of loopback that no other cluster has.
+    #[arg(long, default_value = "127.0.0.1", value_parser = node_ip)]
+    pub node_ip: NodeIp,
+    /// Stop at the end of the standard input: a cluster then ends with the program that started it, however that ends.
+    #[arg(long)]
+    pub exit_with_stdin: bool,
+    /// How to report that the cluster is ready.
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: ReadyOutput,
     /// Who is let in.
     #[command(flatten)]
     pub security: SecurityArgs,
@@ -53,4 +59,26 @@ pub struct Up {
     /// What pods may do here.
     #[command(flatten)]
     pub node: NodeArgs,
+}
+
+/// `--node-ip`.
+#[derive(Debug, Clone, Copy)]
+pub enum NodeIp {
+    /// One of loopback that no other cluster has.
+    Auto,
+    /// This one.
+    Fixed(Ipv4Addr),
+}
+
+/// How `coracle up` reports that it is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReadyOutput {
+    /// Lines for people.
+    Text,
+    /// One line after the manifests are applied, with kubeconfig, server, dataDir, nodeIPs and pid.
+    Json,
+}
+
+fn node_ip(text: &str) -> Result<NodeIp, std::net::AddrParseError> {
+    if text == "auto" { Ok(NodeIp::Auto) } else { text.parse().map(NodeIp::Fixed) }
 }

@@ -14,8 +14,9 @@ use kube::runtime::watcher;
 use tokio::sync::watch;
 
 use super::told_to_stop;
-use crate::cli::Up;
+use crate::cli::{NodeIp, ReadyOutput, Up};
 use crate::cluster::{Cluster, ClusterConfig};
+use crate::loopback::LoopbackBlock;
 use crate::manifest::{self, Document};
 use crate::progress::Progress;
 use crate::server::Server;
@@ -31,6 +32,10 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         documents.extend(manifest::read(file)?);
     }
     let progress = Progress::on_terminal();
+    let (node_ip, _block) = match arguments.node_ip {
+        NodeIp::Fixed(address) => (address, None),
+        NodeIp::Auto => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
+    };
     let config = ClusterConfig {
         data_dir: (!arguments.ephemeral).then(|| arguments.dir.data_dir.clone()),
         ephemeral: arguments.ephemeral,
@@ -38,7 +43,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         port: arguments.port,
         servers: arguments.servers,
         agents: arguments.agents,
-        node_ip: arguments.node_ip,
+        node_ip,
         datastore: Datastore::from_arguments(&arguments.datastore),
         security: arguments.security,
         registry: arguments.registry,
@@ -47,50 +52,77 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         node: arguments.node.settings(),
         gateway: arguments.node.gateway.settings(),
     };
-    let mut stop = std::pin::pin!(told_to_stop());
+    let mut stop = std::pin::pin!(async {
+        tokio::select! {
+            told = told_to_stop() => told,
+            ended = end_of_stdin(), if arguments.exit_with_stdin => ended,
+        }
+    });
     let mut cluster = tokio::select! {
         started = Cluster::start(config, progress) => started?,
         told = &mut stop => return told,
     };
-    let served = serve(&mut cluster, &documents, progress, stop).await;
+    let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
+    let ready = match arguments.output {
+        ReadyOutput::Text => ready_text(&cluster, progress),
+        ReadyOutput::Json => ready_json(&cluster, arguments.agents),
+    };
+    let served = tokio::select! {
+        applied = apply_and_tell(&client, &documents, node_ports, arguments.output, &ready) => applied,
+        error = cluster.failed() => Err(error),
+        told = stop => told,
+    };
     cluster.stop().await;
     served
 }
 
-async fn serve(
-    cluster: &mut Cluster,
-    documents: &[Document],
-    progress: Progress,
-    stop: impl Future<Output = Result<()>>,
-) -> Result<()> {
-    let kubeconfig = cluster.kubeconfig_path().display().to_string();
-    say(&format!("ready in {} ms", progress.elapsed_ms()))?;
-    say(&format!("kubeconfig: {kubeconfig}"))?;
-    say(&format!("export KUBECONFIG={kubeconfig}"))?;
-    if let Some(address) = cluster.servers().first().and_then(Server::registry_address) {
-        say(&format!("images: {address}"))?;
-    }
-    let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
-    tokio::select! {
-        applied = apply_and_tell(&client, documents, node_ports) => applied?,
-        error = cluster.failed() => return Err(error),
-        told = stop => return told,
-    }
+async fn end_of_stdin() -> Result<()> {
+    tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     Ok(())
+}
+
+fn ready_json(cluster: &Cluster, agents: u16) -> String {
+    let ready = serde_json::json!({
+        "kubeconfig": cluster.kubeconfig_path().to_string_lossy(),
+        "server": cluster.servers().first().map(Server::url),
+        "dataDir": cluster.data_dir().to_string_lossy(),
+        "nodeIPs": (0..agents).map(|index| cluster.node_ip(index.into())).collect::<Vec<_>>(),
+        "pid": std::process::id(),
+    });
+    ready.to_string()
+}
+
+fn ready_text(cluster: &Cluster, progress: Progress) -> String {
+    let (kubeconfig, elapsed_ms) = (cluster.kubeconfig_path().display(), progress.elapsed_ms());
+    let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
+    match cluster.servers().first().and_then(Server::registry_address) {
+        Some(address) => format!("{text}\nimages: {address}"),
+        None => text,
+    }
 }
 
 /// Where a node's ports are, and which of them are open.
 type NodePorts = (Ipv4Addr, watch::Receiver<NodePortStates>);
 
-/// Applies the manifests, tells where their Services answer, and then never returns.
+/// Reports that the cluster is `ready`, applies the manifests, tells people where their Services answer, and then
+/// never returns. A program is told after the manifests, since it will rely on them.
 async fn apply_and_tell(
     client: &kube::Client,
     documents: &[Document],
     node_ports: Option<NodePorts>,
+    output: ReadyOutput,
+    ready: &str,
 ) -> Result<()> {
+    if output == ReadyOutput::Text {
+        say(ready)?;
+    }
     let mut applied = Vec::new();
     for document in documents {
         applied.push(manifest::apply(client, document).await?);
+    }
+    if output == ReadyOutput::Json {
+        say(ready)?;
+        return std::future::pending().await;
     }
     let Some(node_ports) = node_ports else { return std::future::pending().await };
     // Side by side: one that never answers hides no other.

@@ -8,6 +8,7 @@ mod languages;
 mod masters;
 mod run;
 mod runtimes;
+mod supervised;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

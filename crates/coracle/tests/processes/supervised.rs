@@ -1,0 +1,40 @@
+//! `coracle up` as the libraries for tests start it.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::{Process, coracle, output};
+
+#[tokio::test]
+async fn a_cluster_reports_as_json_takes_images_and_ends_with_its_input() {
+    let (home, root) = (tempfile::tempdir().unwrap(), env!("CORACLE_ROOT"));
+    let line = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json -f";
+    let mut up = coracle(home.path(), &line.split(' ').collect::<Vec<_>>());
+    up.arg(format!("{root}wasm-samples/hello.yaml")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut up = Process(up.spawn().unwrap());
+    let mut lines = BufReader::new(up.0.stdout.take().unwrap()).lines();
+    let ready: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    assert_eq!(ready["pid"], up.0.id());
+    assert_ne!(ready["nodeIPs"][0].as_str().unwrap(), "127.0.0.1");
+
+    let data = Path::new(ready["dataDir"].as_str().unwrap());
+    output(data, &["image", "load", &format!("{root}wasm-samples/prebuilt/toolbox.wasm"), "loaded:v1"]);
+    coracle_pki::tls::install();
+    let client =
+        coracle_client::remote(Path::new(ready["kubeconfig"].as_str().unwrap()), "test").await.unwrap();
+    let pods = kube::Api::<k8s_openapi::api::core::v1::Pod>::default_namespaced(client);
+    let container = r#"{"name": "c", "image": "loaded:v1", "command": ["sleep", "600"]}"#;
+    let pod = format!(r#"{{"metadata": {{"name": "p"}}, "spec": {{"containers": [{container}]}}}}"#);
+    pods.create(&Default::default(), &serde_json::from_str(&pod).unwrap()).await.unwrap();
+    let running =
+        kube::runtime::wait::await_condition(pods, "p", kube::runtime::conditions::is_pod_running());
+    tokio::time::timeout(crate::LIMIT, running).await.unwrap().unwrap();
+
+    drop(up.0.stdin.take());
+    assert!(lines.next().is_none());
+    assert!(up.0.wait().unwrap().success());
+    assert!(!data.exists());
+}
