@@ -6,6 +6,7 @@ mod compiling;
 mod failover;
 mod languages;
 mod masters;
+mod pytest;
 mod run;
 mod runtimes;
 mod supervised;

@@ -1,0 +1,31 @@
+//! The test suites that are written in Python, against this build of the program.
+
+use std::process::Command;
+
+use coracle_testkit::{python_client, skip};
+
+/// Runs pytest on a path of the checkout, to which it writes nothing.
+fn pytest(path: &str) {
+    let Some(python) = python_client() else { return };
+    let tools = Command::new(&python).args(["-c", "import psutil, pytest, xdist"]).output().unwrap();
+    if !tools.status.success() {
+        skip("pytest", "CORACLE_PYTHON lacks the packages of packaging/requirements.txt");
+        return;
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let ran = Command::new(&python)
+        .args(["-m", "pytest", "-q", path, "--basetemp"])
+        .arg(scratch.path().join("tests"))
+        .current_dir(env!("CORACLE_ROOT"))
+        .env("CORACLE_BIN", env!("CARGO_BIN_EXE_coracle"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .output()
+        .unwrap();
+    let printed = [ran.stdout, ran.stderr].concat();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&printed));
+}
+
+#[test]
+fn the_python_library_and_its_fixtures() {
+    pytest("sdk/python/tests");
+}

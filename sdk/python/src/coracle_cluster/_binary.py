@@ -1,0 +1,37 @@
+"""Where the program `coracle` is."""
+
+import os
+import shutil
+from pathlib import Path
+
+from ._errors import CoracleError
+
+
+def find_binary() -> Path:
+    """The program that `$CORACLE_BIN` names, else the one of this package's wheel, else the one on PATH."""
+    if named := os.environ.get("CORACLE_BIN"):
+        if found := shutil.which(named):
+            return Path(found).absolute()
+        raise CoracleError(f"CORACLE_BIN is {named}, which is not an executable file")
+    if found := _from_wheel() or shutil.which("coracle"):
+        return Path(found).absolute()
+    raise CoracleError(
+        "cannot find the program coracle: install a wheel of coracle-cluster for this platform, "
+        "put coracle on PATH, or set CORACLE_BIN"
+    )
+
+
+def _from_wheel() -> Path | None:
+    """The installer has noted where it put the program, which need not be on PATH."""
+    from importlib import metadata
+
+    try:
+        files = metadata.files("coracle-cluster") or []
+    except metadata.PackageNotFoundError:
+        return None
+    for file in files:
+        if file.name == "coracle" and file.parent.name == "bin":
+            # `pip install --target` moves the program without correcting its note.
+            candidates = [Path(__file__).parent.parent / "bin/coracle", Path(file.locate())]
+            return next((path.resolve() for path in candidates if path.is_file()), None)
+    return None

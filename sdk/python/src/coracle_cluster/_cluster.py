@@ -1,0 +1,185 @@
+"""A cluster in a child process, and what tests do with one."""
+
+import os
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from ._api import Api
+from ._binary import find_binary
+from ._errors import ApiError, CoracleError
+from ._manifest import Manifest, objects_of
+from ._process import Process
+
+#: Pause between two looks at something that is awaited.
+POLL_SECONDS = 0.02
+
+
+class Cluster:
+    """An ephemeral cluster. Use it as a context manager, or call `start` and `stop`.
+
+    It has `agents` nodes and starts with the files `manifests` applied. `args` are further flags of `coracle up`.
+    `timeout` is the number of seconds that the start, and by default each wait, may take.
+    """
+
+    def __init__(
+        self,
+        *,
+        agents: int = 1,
+        manifests: Iterable[str | os.PathLike] = (),
+        args: Iterable[str] = (),
+        binary: str | os.PathLike | None = None,
+        timeout: float = 120,
+    ):
+        self._flags = ["--agents", str(agents), *(f"--filename={os.fspath(file)}" for file in manifests), *args]
+        self._binary = os.fspath(binary or find_binary())
+        self._timeout = timeout
+        self._process: Process | None = None
+        self._ready: dict | None = None
+        self._api: Api | None = None
+
+    def __enter__(self) -> "Cluster":
+        return self.start()
+
+    def __exit__(self, *_exception: object) -> None:
+        self.stop()
+
+    def start(self) -> "Cluster":
+        """Returns when the cluster is ready. If it cannot start, the error has its log."""
+        if self._ready:
+            raise CoracleError("the cluster is already running")
+        isolated = ["--ephemeral", "--port", "0", "--node-ip", "auto", "--exit-with-stdin", "-o", "json"]
+        self._process = Process([self._binary, "up", *isolated, *self._flags])
+        try:
+            self._ready = self._process.read_ready_line(self._timeout)
+            self._api = Api(self.kubeconfig)
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def stop(self) -> None:
+        """Returns when the process, its ports and its files are gone. A second call does nothing."""
+        self._ready = None
+        if self._process:
+            self._process.stop()
+
+    @property
+    def kubeconfig(self) -> Path:
+        """The administrator's kubeconfig."""
+        return Path(self._running()["kubeconfig"])
+
+    @property
+    def server(self) -> str:
+        """The URL of the API server."""
+        return self._running()["server"]
+
+    @property
+    def data_dir(self) -> Path:
+        """The cluster's temporary directory, for `coracle … --data-dir`."""
+        return Path(self._running()["dataDir"])
+
+    @property
+    def pid(self) -> int:
+        """The id of the cluster's process."""
+        return self._running()["pid"]
+
+    @property
+    def node_ips(self) -> list[str]:
+        """The address of each node."""
+        return list(self._running()["nodeIPs"])
+
+    @property
+    def node_ip(self) -> str:
+        """The address of the first node, where node ports answer."""
+        if not self.node_ips:
+            raise CoracleError("the cluster has no nodes")
+        return self.node_ips[0]
+
+    def logs(self) -> str:
+        """The end of the cluster's own log, also after it has stopped."""
+        return self._process.logs() if self._process else ""
+
+    def get(self, path: str) -> Any:
+        """What the API has at a path such as `/api/v1/nodes`."""
+        return self.request("GET", path)
+
+    def request(self, method: str, path: str, body: Any = None, content_type: str = "application/json") -> Any:
+        """Sends `body` as JSON. Returns the decoded answer, or its text if it is not JSON. Raises `ApiError`."""
+        self._running()
+        return self._api.request(method, path, body, content_type)
+
+    def apply(self, manifest: Manifest, *, namespace: str = "default") -> list[dict]:
+        """Applies YAML text, a `Path`, a dict or a list of dicts on the server, and returns the stored objects.
+
+        `namespace` is for objects that name none. Custom resources may follow their definition.
+        """
+        self._running()
+        applied = []
+        for obj in objects_of(manifest):
+            query = "fieldManager=coracle-cluster&force=true&fieldValidation=Strict"
+            path = self._api.path_of(obj, namespace)
+            stored = self.request("PATCH", f"{path}?{query}", obj, "application/apply-patch+yaml")
+            if stored["kind"] == "CustomResourceDefinition":
+                stored = self.wait(stored, lambda crd: _has_condition(crd, "Established") and self._serves(crd))
+            applied.append(stored)
+        return applied
+
+    def wait(self, obj: Mapping, condition: str | Callable[[dict], object], *, timeout: float | None = None) -> dict:
+        """Returns the object's current state once it has a condition such as `Ready`, or a function of it is true.
+
+        `obj` needs `apiVersion`, `kind` and `metadata`, and need not exist yet. A named condition counts only if the
+        status is of the object's latest generation. Raises `TimeoutError` with the last status.
+        """
+        self._running()
+        path = self._api.path_of(obj, "default")
+        deadline = time.monotonic() + (self._timeout if timeout is None else timeout)
+        while True:
+            current = self._get_if_exists(path)
+            if current and (condition(current) if callable(condition) else _has_condition(current, condition)):
+                return current
+            if time.monotonic() >= deadline:
+                state = yaml.safe_dump({"status": current.get("status")}) if current else "it does not exist"
+                raise TimeoutError(f"{path} did not reach {getattr(condition, '__name__', condition)}:\n{state}")
+            time.sleep(POLL_SECONDS)
+
+    def load_image(self, file: str | os.PathLike, name: str | None = None) -> None:
+        """Gives the nodes a `.wasm` file as the image `name`, or the images that an archive names."""
+        command = [self._binary, "image", "--data-dir", self.data_dir, "load", "--", file, *([name] if name else [])]
+        loaded = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        if loaded.returncode != 0:
+            raise CoracleError(f"cannot load {os.fspath(file)}: {loaded.stderr.strip()}")
+
+    def _running(self) -> dict:
+        if not self._ready:
+            raise CoracleError("the cluster is not running: use `with Cluster() as cluster`, or call start()")
+        return self._ready
+
+    def _get_if_exists(self, path: str) -> dict | None:
+        try:
+            return self.get(path)
+        except ApiError as error:
+            if error.code != 404:
+                raise
+            return None
+
+    def _serves(self, definition: dict) -> bool:
+        """Whether discovery lists a CustomResourceDefinition, which it may do a moment after `Established`."""
+        spec = definition["spec"]
+        served = [version["name"] for version in spec["versions"] if version["served"]]
+        lists = [self._get_if_exists(f"/apis/{spec['group']}/{version}") or {} for version in served]
+        return all(any(r["name"] == spec["names"]["plural"] for r in one.get("resources", [])) for one in lists)
+
+
+def _has_condition(obj: dict, name: str) -> bool:
+    status, generation = obj.get("status") or {}, obj["metadata"].get("generation", 0)
+    return any(
+        condition["type"] == name
+        and condition["status"] == "True"
+        and status.get("observedGeneration", condition.get("observedGeneration", generation)) >= generation
+        for condition in status.get("conditions") or []
+    )

@@ -1,0 +1,38 @@
+"""Manifests as lists of objects, read as Kubernetes reads YAML."""
+
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import yaml
+
+from ._errors import CoracleError
+
+Manifest = str | os.PathLike | Mapping | Iterable[Mapping]
+
+
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
+    """Keeps dates and a lone `=` as strings. PyYAML makes a `date` of one and refuses the other."""
+
+
+for _tag in ("timestamp", "value"):
+    _Loader.add_constructor(f"tag:yaml.org,2002:{_tag}", _Loader.construct_yaml_str)
+
+
+def objects_of(manifest: Manifest) -> list[Mapping]:
+    """The objects of a manifest in their order, with the items of a `List` in its place."""
+    if isinstance(manifest, os.PathLike):
+        manifest = Path(manifest).read_text(encoding="utf-8")
+    if isinstance(manifest, str):
+        manifest = [document for document in yaml.load_all(manifest, _Loader) if document is not None]
+    objects = []
+    for document in [manifest] if isinstance(manifest, Mapping) else manifest:
+        if not isinstance(document, Mapping):
+            raise CoracleError(f"{document!r:.200} is not an object; give a file as a pathlib.Path")
+        if document.get("kind") == "List":
+            objects += objects_of(document.get("items") or [])
+        elif document.get("apiVersion") and document.get("kind") and (document.get("metadata") or {}).get("name"):
+            objects.append(document)
+        else:
+            raise CoracleError(f"an object needs apiVersion, kind and metadata.name: {document!r:.200}")
+    return objects

@@ -1,0 +1,72 @@
+"""The pytest plugin: fixtures `cluster`, `namespace` and `kubeconfig`. It starts nothing until a test asks."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from ._cluster import Cluster
+from ._errors import ApiError
+
+_SCOPES = ("session", "module", "class", "function")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("coracle_scope", f"how long a cluster lives: {', '.join(_SCOPES)}", default="session")
+    parser.addini("coracle_agents", "number of nodes of a cluster", default="1")
+    parser.addini("coracle_manifests", "files that every cluster starts with", type="paths", default=[])
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getini("coracle_scope") not in _SCOPES:
+        raise pytest.UsageError(f"coracle_scope must be one of {', '.join(_SCOPES)}")
+    if not str(config.getini("coracle_agents")).isdecimal():
+        raise pytest.UsageError("coracle_agents must be a number")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    """Adds the cluster's log to the report of a test that fails."""
+    report = (yield).get_result()
+    used = (getattr(item, "funcargs", None) or {}).get("cluster")
+    if report.failed and isinstance(used, Cluster) and (log := used.logs()):
+        report.sections.append(("Coracle's log", log))
+
+
+@pytest.fixture(scope=lambda fixture_name, config: config.getini("coracle_scope"))
+def cluster(pytestconfig: pytest.Config) -> Iterator[Cluster]:
+    """A running cluster. Tests share it as `coracle_scope` says; workers of pytest-xdist never do."""
+    agents, manifests = pytestconfig.getini("coracle_agents"), pytestconfig.getini("coracle_manifests")
+    with Cluster(agents=int(agents), manifests=manifests) as running:
+        yield running
+
+
+@pytest.fixture
+def namespace(cluster: Cluster) -> Iterator[str]:
+    """The name of a new namespace in which pods can be made at once. Its deletion begins after the test."""
+    name = cluster.request("POST", "/api/v1/namespaces", {"metadata": {"generateName": "test-"}})["metadata"]["name"]
+    account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default", "namespace": name}}
+    cluster.wait(account, bool)
+    yield name
+    try:
+        cluster.request("DELETE", f"/api/v1/namespaces/{name}")
+    except ApiError as error:
+        # The test may have deleted it.
+        if error.code not in (404, 409):
+            raise
+
+
+@pytest.fixture
+def kubeconfig(cluster: Cluster, namespace: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A kubeconfig whose default namespace is the test's. `$KUBECONFIG` names it during the test."""
+    config = yaml.safe_load(cluster.kubeconfig.read_text())
+    for context in config["contexts"]:
+        context["context"]["namespace"] = namespace
+    # In the cluster's directory, it is removed even if the tests are killed.
+    path = cluster.data_dir / f"kubeconfig-{namespace}"
+    path.touch(0o600)
+    path.write_text(yaml.safe_dump(config))
+    monkeypatch.setenv("KUBECONFIG", str(path))
+    yield path
+    path.unlink(missing_ok=True)

@@ -1,0 +1,141 @@
+"""What `Cluster` does, against the real program."""
+
+import http.client
+import time
+from pathlib import Path
+
+import pytest
+from coracle_cluster import ApiError, Cluster, CoracleError, find_binary
+
+SAMPLES = Path(__file__).parents[3] / "wasm-samples"
+
+WIDGETS = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Cluster
+  names: {kind: Widget, plural: widgets}
+  versions:
+  - {name: v1, served: true, storage: true,
+     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+---
+---
+apiVersion: v1
+kind: List
+items:
+- apiVersion: example.com/v1
+  kind: Widget
+  metadata: {name: one}
+  spec: {day: 2024-01-02, operator: =, count: 3, text: "ünï 🛶"}
+"""
+
+
+def fetch(host, port):
+    """A node port opens a moment after its pods are ready."""
+    deadline = time.monotonic() + 120
+    while True:
+        connection = http.client.HTTPConnection(host, port, timeout=60)
+        try:
+            connection.request("GET", "/")
+            return connection.getresponse().read().decode()
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.02)
+        finally:
+            connection.close()
+
+
+def test_a_file_is_applied_and_answers_at_the_node_address(cluster, namespace):
+    deployment, _service = cluster.apply(SAMPLES / "hello.yaml", namespace=namespace)
+    assert cluster.wait(deployment, "Available")["metadata"]["namespace"] == namespace
+    assert fetch(cluster.node_ip, 30080).startswith("Hello")
+
+
+def test_a_loaded_image_runs_on_every_node(cluster, namespace):
+    cluster.load_image(SAMPLES / "prebuilt/hello.wasm", "mine:v1")
+    nodes = [node["metadata"]["name"] for node in cluster.get("/api/v1/nodes")["items"]]
+    assert len(nodes) == len(set(cluster.node_ips)) == 2
+    containers = [{"name": "c", "image": "mine:v1", "imagePullPolicy": "Never"}]
+    for node in nodes:
+        spec = {"nodeName": node, "containers": containers}
+        [pod] = cluster.apply(
+            {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": spec}, namespace=namespace
+        )
+        cluster.wait(pod, "Ready")
+
+
+def test_what_is_no_image_is_refused(cluster):
+    with pytest.raises(CoracleError, match=r"cannot load .*hello.yaml: error"):
+        cluster.load_image(SAMPLES / "hello.yaml", "mine:v2")
+
+
+def test_custom_resources_follow_their_definition_and_keep_their_scalars(cluster):
+    _definition, widget = cluster.apply(WIDGETS)
+    assert widget["spec"] == {"day": "2024-01-02", "operator": "=", "count": 3, "text": "ünï 🛶"}
+
+
+@pytest.mark.parametrize(
+    ("manifest", "message"),
+    [
+        ("app.yaml", "pathlib.Path"),
+        ("kind: Pod", "needs apiVersion"),
+        ("{apiVersion: v1, kind: Boat, metadata: {name: a}}", "no kind Boat"),
+        ("{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, dta: {}}", "dta"),
+    ],
+)
+def test_a_bad_manifest_is_explained(cluster, manifest, message):
+    with pytest.raises(CoracleError, match=message):
+        cluster.apply(manifest)
+
+
+def test_a_refusal_has_its_status(cluster):
+    with pytest.raises(ApiError) as refused:
+        cluster.get("/api/v1/namespaces/none")
+    assert (refused.value.code, refused.value.reason) == (404, "NotFound")
+    assert cluster.get("/readyz") == "ok"
+
+
+def test_a_wait_in_vain_shows_the_status(cluster):
+    with pytest.raises(TimeoutError, match="phase: Active"):
+        cluster.wait({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}, "Ready", timeout=0)
+
+
+def test_a_condition_of_an_older_generation_does_not_count(cluster):
+    cluster.apply(WIDGETS)
+    widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "stale"}}
+    widget["status"] = {"observedGeneration": 1, "conditions": [{"type": "Ready", "status": "True"}]}
+    cluster.wait(cluster.apply(widget)[0], "Ready", timeout=0)
+    with pytest.raises(TimeoutError):
+        cluster.wait(cluster.apply({**widget, "spec": {"count": 1}})[0], "Ready", timeout=0)
+
+
+def test_a_start_that_fails_says_why():
+    broken = Cluster(manifests=["/no/such.yaml"])
+    with pytest.raises(CoracleError, match="/no/such.yaml"):
+        broken.start()
+    with pytest.raises(CoracleError, match="not running"):
+        broken.get("/")
+
+
+def test_a_start_that_hangs_is_given_up(tmp_path):
+    silent = tmp_path / "silent"
+    silent.write_text("#!/bin/sh\nread -r _\n")
+    silent.chmod(0o755)
+    with pytest.raises(CoracleError, match="not ready within"):
+        Cluster(binary=silent, timeout=0.05).start()
+
+
+def test_the_variable_comes_before_path(tmp_path, monkeypatch):
+    for name in ("coracle", "other"):
+        (tmp_path / name).touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("CORACLE_BIN", str(tmp_path / "other"))
+    assert find_binary() == tmp_path / "other"
+    monkeypatch.setenv("CORACLE_BIN", "/no/such")
+    with pytest.raises(CoracleError, match="CORACLE_BIN is /no/such"):
+        find_binary()
+    monkeypatch.delenv("CORACLE_BIN")
+    assert find_binary() == tmp_path / "coracle"
