@@ -1,0 +1,124 @@
+#!/bin/sh
+# Installs Coracle from the files of a release, after checking them. It needs no root.
+set -eu
+
+# A release's own copy of this script has these two filled in.
+release_url=''
+release_key=''
+
+usage() {
+    cat <<'END'
+usage: install.sh [--from URL|DIR] [--prefix DIR] [--public-key KEY]
+
+  --from        where the release's files are        [$CORACLE_DOWNLOAD_URL; this script's release]
+  --prefix      installs into its bin/ and share/    [$CORACLE_PREFIX; ~/.local, or /usr/local for root]
+  --public-key  insist on this minisign signature    [$CORACLE_PUBLIC_KEY]
+
+The tarball is always checked against SHA256SUMS. The signature of that is checked where minisign is installed.
+END
+}
+
+say() { printf '%s\n' "$*" >&2; }
+fail() { say "error: $*"; exit 1; }
+have() { command -v "$1" >/dev/null 2>&1; }
+
+fetch() {
+    case $from in
+        *://*)
+            if have curl; then curl -fsSL --retry 3 -o "$work/$1" "$from/$1"
+            elif have wget; then wget -q -O "$work/$1" "$from/$1"
+            else fail "curl or wget is needed"
+            fi ;;
+        *) cp "$from/$1" "$work/$1" ;;
+    esac || fail "cannot get $from/$1"
+}
+
+check_signature() {
+    if [ -z "$key$release_key" ]; then
+        say "note: no public key is known, so only the checksum is checked"
+    elif have minisign; then
+        fetch SHA256SUMS.sig
+        minisign -V -q -P "${key:-$release_key}" -m "$work/SHA256SUMS" -x "$work/SHA256SUMS.sig" ||
+            fail "SHA256SUMS does not have the signature of ${key:-$release_key}"
+    elif [ -n "$key" ]; then
+        fail "minisign is needed to check a signature"
+    else
+        say "note: minisign is not installed, so only the checksum is checked"
+    fi
+}
+
+sha256() {
+    if have sha256sum; then sha256sum; else shasum -a 256; fi < "$1" | cut -d' ' -f1
+}
+
+# The targets whose programs may run here, the best first.
+targets() {
+    case $(uname -m) in
+        x86_64 | amd64) arch=x86_64 ;;
+        aarch64 | arm64) arch=aarch64 ;;
+        *) return ;;
+    esac
+    case $(uname -s) in
+        Linux) echo "$arch-unknown-linux-gnu $arch-unknown-linux-musl" ;;
+        Darwin) echo "$arch-apple-darwin" ;;
+    esac
+}
+
+# Unpacks the first tarball whose program runs here, and sets $unpacked to its folder.
+unpack() {
+    for target in $(targets); do
+        line=$(grep "^[0-9a-f]*  coracle-[0-9a-z.-]*-$target\\.tar\\.gz\$" "$work/SHA256SUMS") || continue
+        name=${line##* }
+        fetch "$name"
+        [ "$(sha256 "$work/$name")" = "${line%% *}" ] || fail "$name does not have the checksum of SHA256SUMS"
+        tar -xzof "$work/$name" -C "$work"
+        unpacked=$work/${name%.tar.gz}
+        "$unpacked/coracle" version >/dev/null </dev/null && return
+        say "note: the program for $target does not run here"
+    done
+    fail "$from has no program for this machine ($(uname -sm))"
+}
+
+main() {
+    # Run as a file of a release's folder, and not from a pipe, it installs from there.
+    if [ "${0##*/}" = install.sh ] && [ -f "$(dirname "$0")/SHA256SUMS" ]; then release_url=$(dirname "$0"); fi
+    from=${CORACLE_DOWNLOAD_URL:-$release_url} prefix=${CORACLE_PREFIX:-} key=${CORACLE_PUBLIC_KEY:-}
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --from) from=${2:?--from needs a value} ;;
+            --prefix) prefix=${2:?--prefix needs a value} ;;
+            --public-key) key=${2:?--public-key needs a value} ;;
+            -h | --help) usage; exit ;;
+            *) usage >&2; fail "unknown argument $1" ;;
+        esac
+        shift 2
+    done
+    [ -n "$from" ] || fail "say where the files of the release are: --from URL or --from DIR"
+    from=${from%/}
+    if [ -z "$prefix" ]; then
+        if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
+    fi
+
+    # Beside the destination: /tmp may forbid executing, and a rename replaces a program even while it runs.
+    mkdir -p "$prefix/bin" "$prefix/share"
+    work=$(mktemp -d "$prefix/bin/.coracle.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
+    fetch SHA256SUMS
+    check_signature
+    unpack
+
+    mkdir -p "$prefix/share/doc/coracle"
+    cp "$unpacked/LICENSE" "$unpacked/THIRD-PARTY-LICENSES.txt" "$unpacked/sbom.cdx.json" "$prefix/share/doc/coracle"
+    # File by file: folders such as /usr/local/share/man are links on some systems.
+    (cd "$unpacked/share" && find . -type f) | while read -r file; do
+        mkdir -p "$prefix/share/${file%/*}"
+        cp "$unpacked/share/$file" "$prefix/share/$file"
+    done
+    mv -f "$unpacked/coracle" "$unpacked/coracle-ci" "$prefix/bin"
+    say "installed ${unpacked##*/} as $prefix/bin/coracle"
+    case :$PATH: in *:"$prefix/bin":*) ;; *) say "note: $prefix/bin is not on PATH" ;; esac
+}
+
+# Last, so that half a download of this script does nothing.
+main "$@"

@@ -1,0 +1,65 @@
+#!/usr/bin/env python3
+"""Makes the files of a release from programs that are already built. It compiles nothing and publishes nothing.
+
+The same inputs and tools give the same bytes. Dates are $SOURCE_DATE_EPOCH, or that of the last commit.
+$CORACLE_SIGNING_KEY holds the text of a minisign secret key without a password. See docs/releasing.md.
+"""
+
+import argparse
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+import toolenv
+
+FORMATS = ("tarball", "deb", "image", "wheel", "npm")
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--version", required=True, help="such as 1.2.3 or 1.2.3-rc.1")
+    add("--binary", required=True, action="extend", nargs="+", metavar="TRIPLE=PATH", help="the program for a target")
+    add("--share", required=True, type=Path, metavar="DIR", help="has completions/ and man/")
+    add("--out", required=True, type=Path, metavar="DIR", help="where the files go; must be new or empty")
+    add("--format", action="append", choices=FORMATS, help="make only these; default: all")
+    add(
+        "--download-url",
+        default=os.environ.get("CORACLE_DOWNLOAD_URL", ""),
+        metavar="URL",
+        help="where the files of --out will be served, for install.sh; default: $CORACLE_DOWNLOAD_URL",
+    )
+    add(
+        "--maintainer",
+        default=os.environ.get("CORACLE_MAINTAINER") or "The Coracle maintainers <maintainers@coracle.invalid>",
+        help="'Name <address>' for the .deb; default: $CORACLE_MAINTAINER, or an address that does not exist",
+    )
+    add(
+        "--cargo-metadata",
+        action="append",
+        type=Path,
+        metavar="FILE",
+        help="kept output of `cargo metadata`, one file for each workspace, in place of running cargo",
+    )
+    return parser.parse_args()
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    toolenv.enter()
+    import release
+
+    # Modes in packages must not depend on who makes them.
+    os.umask(0o022)
+    try:
+        with tempfile.TemporaryDirectory(prefix="coracle-package-") as work:
+            files = release.make(arguments, arguments.format or FORMATS, Path(work))
+    except (release.ReleaseError, OSError) as error:
+        sys.exit(f"error: {error}")
+    for file in files:
+        print(f"{file.stat().st_size:>12,}  {file}")
+
+
+if __name__ == "__main__":
+    main()

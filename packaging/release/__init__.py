@@ -1,0 +1,29 @@
+"""The steps of a release. Each format has a module with one function `build(release)`."""
+
+import argparse
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from . import checksums, deb, image, installer, inventory, npm, tarball, wheel
+from .inputs import Release
+from .support import ReleaseError
+
+__all__ = ["ReleaseError", "make"]
+
+BUILDERS = {"tarball": tarball, "deb": deb, "image": image, "wheel": wheel, "npm": npm}
+
+
+def make(arguments: argparse.Namespace, formats: Sequence[str], work: Path) -> list[Path]:
+    """Builds in `work`. The output folder gets its files only when all of them have been made."""
+    if arguments.out.exists() and any(arguments.out.iterdir()):
+        raise ReleaseError(f"{arguments.out} is not empty; the checksums would not cover what is there")
+    release = Release.from_arguments(arguments, work)
+    key = checksums.signing_key(release)
+    inventory.build(release, arguments.cargo_metadata)
+    for name in dict.fromkeys(formats):
+        BUILDERS[name].build(release)
+    installer.build(release, key)
+    checksums.build(release, key)
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    return [Path(shutil.move(file, arguments.out)) for file in sorted(release.out.iterdir())]

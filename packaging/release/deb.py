@@ -1,0 +1,69 @@
+"""A Debian package for each architecture of Linux, made by `dpkg-deb`. It installs files and starts nothing."""
+
+import gzip
+import math
+import os
+
+from toolenv import ROOT
+
+from .binaries import Binary
+from .inputs import SUMMARY, Release
+from .support import below, files_of, run, stage
+
+COPYRIGHT = b"""Coracle. Copyright: its authors.
+
+Licensed under the Apache License, Version 2.0: /usr/share/common-licenses/Apache-2.0
+The libraries in the program have their own licences: THIRD-PARTY-LICENSES.txt
+"""
+
+
+def build(release: Release) -> None:
+    # A tilde sorts a release candidate before its release.
+    version = release.version.replace("-", "~")
+    for binary in release.one_per_platform(prefer_static=False):
+        if binary.os != "linux":
+            continue
+        share = release.share(zsh_folder="vendor-completions")
+        documents = {name: file for name, file in release.notices(binary).items() if name != "LICENSE"}
+        documents |= {"copyright": COPYRIGHT, "changelog.gz": _compress(ROOT / "CHANGELOG.md")}
+        files = {
+            **below("usr/bin", release.programs(binary)),
+            **below("usr/share/doc/coracle", documents),
+            **{f"usr/share/{name}": file for name, file in share.items() if not name.startswith("man/")},
+            **{f"usr/share/{name}.gz": _compress(file) for name, file in share.items() if name.startswith("man/")},
+        }
+        folder = stage(release.work / f"deb-{binary.triple}", files)
+        size_kib = sum(math.ceil(file.stat().st_size / 1024) for file in files_of(folder).values())
+        stage(folder, {"DEBIAN/control": _control(release, binary, version, size_kib).encode()})
+        # dpkg-deb only lowers dates to the epoch.
+        for path in [folder, *folder.rglob("*")]:
+            os.utime(path, (release.epoch, release.epoch))
+        # Not the tilde: hosting sites rename files that have one.
+        package = release.out / f"coracle_{release.version}_{binary.go_arch}.deb"
+        dated = {"SOURCE_DATE_EPOCH": str(release.epoch)}
+        run("dpkg-deb", "--root-owner-group", "-Zgzip", "-z6", "--build", folder, package, env=dated)
+
+
+def _compress(file) -> bytes:
+    return gzip.compress(file.read_bytes(), mtime=0)
+
+
+def _control(release: Release, binary: Binary, version: str, size_kib: int) -> str:
+    depends = [] if binary.static else ["libc6 (>= {}.{})".format(*binary.needs)]
+    if "libgcc_s.so.1" in binary.libraries:
+        depends.append("libgcc-s1 | libgcc1")
+    fields = {
+        "Package": "coracle",
+        "Version": version,
+        "Architecture": binary.go_arch,
+        "Maintainer": release.maintainer,
+        "Installed-Size": size_kib,
+        "Depends": ", ".join(depends),
+        "Recommends": "ca-certificates",
+        "Suggests": "kubectl | kubernetes-client",
+        "Section": "admin",
+        "Priority": "optional",
+        "Description": f"{SUMMARY}\n One program is the API server, the controllers, the scheduler and the nodes.\n"
+        " It needs neither root nor a container engine: every container is a WASI\n sandbox.",
+    }
+    return "".join(f"{name}: {value}\n" for name, value in fields.items() if value)

@@ -1,0 +1,93 @@
+"""What a release is made of, checked before any work begins."""
+
+import argparse
+import os
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+
+from toolenv import ROOT
+
+from .binaries import Binary, inspect
+from .support import Files, ReleaseError, files_of, run
+
+SUMMARY = "Kubernetes cluster in one unprivileged binary, with WebAssembly containers"
+#: The versions that cargo, npm, Python and Debian all order alike.
+VERSION = re.compile(r"(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}(-(alpha|beta|rc)\.(0|[1-9]\d*))?")
+
+
+@dataclass(frozen=True)
+class Release:
+    """The inputs. `work` is scratch space, and `out` within it collects the finished files."""
+
+    version: str
+    binaries: tuple[Binary, ...]
+    completions: dict[str, Path]
+    man_pages: Files
+    download_url: str
+    maintainer: str
+    epoch: int
+    work: Path
+
+    @classmethod
+    def from_arguments(cls, arguments: argparse.Namespace, work: Path) -> "Release":
+        if not VERSION.fullmatch(arguments.version):
+            raise ReleaseError(f"--version {arguments.version}: expected X.Y.Z, or with -alpha.N, -beta.N or -rc.N")
+        if not re.fullmatch(r"((https?|file)://[\w./:%@+~-]+)?", arguments.download_url):
+            raise ReleaseError(f"--download-url {arguments.download_url}: expected the plain URL of a folder")
+        binaries = tuple(map(inspect, sorted(arguments.binary)))
+        if len({binary.triple for binary in binaries}) < len(binaries):
+            raise ReleaseError("--binary names a target twice")
+        man_pages = files_of(arguments.share / "man")
+        if "coracle.1" not in man_pages:
+            raise ReleaseError(f"{arguments.share}/man has no coracle.1; `coracle man DIR` writes it")
+        epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
+        completions = {shell: _completion(arguments.share / "completions", shell) for shell in ("bash", "zsh", "fish")}
+        (work / "out").mkdir()
+        url, maintainer = arguments.download_url.rstrip("/"), arguments.maintainer
+        return cls(arguments.version, binaries, completions, man_pages, url, maintainer, int(epoch), work)
+
+    @property
+    def out(self) -> Path:
+        return self.work / "out"
+
+    @property
+    def date(self) -> datetime:
+        return datetime.fromtimestamp(self.epoch, UTC)
+
+    def stem(self, binary: Binary) -> str:
+        """The name of a target's tarball and of the folder in it. `install.sh` and `cargo binstall` rely on it."""
+        return f"coracle-{self.version}-{binary.triple}"
+
+    def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
+        """For formats that cannot tell the programs for glibc and for musl apart."""
+        ordered = sorted(self.binaries, key=lambda binary: binary.static == prefer_static)
+        return list({(binary.os, binary.arch): binary for binary in ordered}.values())
+
+    def programs(self, binary: Binary) -> Files:
+        return {"coracle": binary.path, "coracle-ci": ROOT / "sdk/ci/coracle-ci"}
+
+    def notices(self, binary: Binary) -> Files:
+        """What goes with every copy of a program. `inventory` writes the last two."""
+        return {
+            "LICENSE": ROOT / "LICENSE",
+            "THIRD-PARTY-LICENSES.txt": self.out / f"{self.stem(binary)}.licenses.txt",
+            "sbom.cdx.json": self.out / f"{self.stem(binary)}.cdx.json",
+        }
+
+    def share(self, zsh_folder: str = "site-functions") -> Files:
+        """Completions and man pages, where shells and `man` look for them below a `share`."""
+        return {
+            "bash-completion/completions/coracle": self.completions["bash"],
+            f"zsh/{zsh_folder}/_coracle": self.completions["zsh"],
+            "fish/vendor_completions.d/coracle.fish": self.completions["fish"],
+            **{f"man/man1/{name}": page for name, page in self.man_pages.items()},
+        }
+
+
+def _completion(folder: Path, shell: str) -> Path:
+    for name in [f"coracle.{shell}", *(["_coracle"] if shell == "zsh" else [])]:
+        if (folder / name).is_file():
+            return folder / name
+    raise ReleaseError(f"{folder} has no coracle.{shell}; `coracle completion {shell}` prints it")

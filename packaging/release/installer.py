@@ -1,0 +1,19 @@
+"""The `install.sh` of a release, which knows where the release is served and who signs it."""
+
+from toolenv import ROOT
+
+from .checksums import SigningKey
+from .inputs import Release
+from .support import note
+
+
+def build(release: Release, key: SigningKey | None) -> None:
+    if not any(release.out.glob("*.tar.gz")):
+        return
+    if not release.download_url:
+        note("without --download-url, users must tell install.sh where the files are")
+    script = (ROOT / "packaging/install.sh").read_text()
+    for name, value in {"release_url": release.download_url, "release_key": key.public if key else ""}.items():
+        script = script.replace(f"\n{name}=''\n", f"\n{name}='{value}'\n")
+    (release.out / "install.sh").write_text(script)
+    (release.out / "install.sh").chmod(0o755)

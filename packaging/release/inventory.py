@@ -1,0 +1,142 @@
+"""What is in a program, by `cargo metadata`: a CycloneDX SBOM, and the licence texts of other people's crates.
+
+The samples count, since their modules are embedded. Cargo unifies features across a workspace, so the list may name a
+crate that only tests switch on; it leaves none out.
+"""
+
+import json
+import os
+import re
+import tomllib
+import uuid
+from collections import defaultdict
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from cyclonedx.model import HashAlgorithm, HashType
+from cyclonedx.model.bom import Bom, BomMetaData
+from cyclonedx.model.component import Component, ComponentType
+from cyclonedx.model.license import LicenseExpression
+from cyclonedx.output.json import JsonV1Dot5
+from packageurl import PackageURL
+from toolenv import ROOT
+
+from .binaries import Binary
+from .inputs import Release
+from .support import ReleaseError, run
+
+LICENSE_NAME = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
+SOURCE_SUFFIXES = (".rs", ".py", ".sh", ".toml", ".json", ".yml", ".yaml")
+
+PREFACE = """\
+Coracle contains the following crates, as well as Rust's standard library (MIT OR Apache-2.0).
+The source of each is at https://crates.io/crates/NAME/VERSION. Their licence texts follow the list.
+"""
+
+
+@dataclass
+class Crate:
+    """A package of cargo's, and the crates that it needs at run time."""
+
+    package: dict
+    checksum: str | None
+    is_root: bool
+    dependencies: set[str] = field(default_factory=set)
+
+    @property
+    def license(self) -> str | None:
+        # Old crates write `MIT/Apache-2.0`.
+        return self.package["license"] and re.sub(r"\s*/\s*", " OR ", self.package["license"])
+
+
+def build(release: Release, kept_metadata: list[Path] | None) -> None:
+    for binary in release.binaries:
+        if kept_metadata:
+            workspaces = [json.loads(file.read_text()) for file in kept_metadata]
+        else:
+            samples = _cargo_metadata(ROOT / "wasm-samples", "wasm32-wasip1", "wasm32-wasip2")
+            workspaces = [_cargo_metadata(ROOT, binary.triple), samples]
+        crates: dict[str, Crate] = {}
+        for workspace in workspaces:
+            _collect(workspace, crates)
+        crates = dict(sorted(crates.items()))
+        notices = release.notices(binary)
+        notices["sbom.cdx.json"].write_text(_sbom(release, binary, crates), encoding="utf-8")
+        notices["THIRD-PARTY-LICENSES.txt"].write_text(_licenses(crates), encoding="utf-8")
+
+
+def _cargo_metadata(workspace: Path, *triples: str) -> dict:
+    cargo, platforms = os.environ.get("CARGO", "cargo"), [f"--filter-platform={triple}" for triple in triples]
+    return json.loads(run(cargo, "metadata", "--format-version=1", "--locked", *platforms, cwd=workspace))
+
+
+def _collect(workspace: dict, crates: dict[str, Crate]) -> None:
+    """Adds what the default members need at run time. Keys are `name@version`: cargo's ids have local paths."""
+    packages = {package["id"]: package for package in workspace["packages"]}
+    nodes = {node["id"]: node for node in workspace["resolve"]["nodes"]}
+    keys = {identifier: f"{package['name']}@{package['version']}" for identifier, package in packages.items()}
+    locked = tomllib.loads((Path(workspace["workspace_root"]) / "Cargo.lock").read_text())["package"]
+    checksums = {f"{package['name']}@{package['version']}": package.get("checksum") for package in locked}
+    roots = workspace["workspace_default_members"]
+    pending, seen = list(roots), set(roots)
+    while pending:
+        identifier = pending.pop()
+        key = keys[identifier]
+        crate = crates.setdefault(key, Crate(packages[identifier], checksums[key], identifier in roots))
+        normal = {d["pkg"] for d in nodes[identifier]["deps"] if any(k["kind"] is None for k in d["dep_kinds"])}
+        crate.dependencies |= {keys[dependency] for dependency in normal}
+        pending += normal - seen
+        seen |= normal
+
+
+def _sbom(release: Release, binary: Binary, crates: dict[str, Crate]) -> str:
+    components = {
+        key: Component(
+            bom_ref=key,
+            name=crate.package["name"],
+            version=crate.package["version"],
+            # Our own crates are in no registry, where their names may be somebody else's.
+            purl=crate.package["source"] and PackageURL("cargo", None, *key.split("@")),
+            licenses=[LicenseExpression(crate.license)] if crate.license else [],
+            hashes=[HashType(alg=HashAlgorithm.SHA_256, content=crate.checksum)] if crate.checksum else [],
+        )
+        for key, crate in crates.items()
+    }
+    stem = release.stem(binary)
+    program = Component(bom_ref=stem, name="coracle", version=release.version, type=ComponentType.APPLICATION)
+    bom = Bom(
+        serial_number=uuid.uuid5(uuid.NAMESPACE_OID, f"{stem} {release.epoch}"),
+        metadata=BomMetaData(component=program, timestamp=release.date),
+        components=components.values(),
+    )
+    bom.register_dependency(program, [components[key] for key, crate in crates.items() if crate.is_root])
+    for key, crate in crates.items():
+        bom.register_dependency(components[key], [components[name] for name in crate.dependencies])
+    return JsonV1Dot5(bom).output_as_string(indent=1) + "\n"
+
+
+def _licenses(crates: dict[str, Crate]) -> str:
+    """The list of crates, then each distinct text once with those that have it."""
+    lines, users = [], defaultdict(list)
+    for key, crate in crates.items():
+        if not crate.package["source"]:
+            continue
+        texts = dict.fromkeys(file.read_text("utf-8", "replace").strip() for file in _license_files(crate.package))
+        if not texts and not crate.license:
+            raise ReleaseError(f"{key} has no licence")
+        authors = ", ".join(crate.package["authors"]) or "its authors"
+        remark = "" if texts else f" (the crate has no licence file; by {authors})"
+        lines.append(f"{key}: {crate.license or 'see its text'}{remark}\n")
+        for text in texts:
+            users[text].append(key)
+    sections = [f"\n{'=' * 80}\n{', '.join(keys)}\n{'-' * 80}\n{text}\n" for text, keys in users.items()]
+    return "".join([PREFACE, "\n", *lines, *sections])
+
+
+def _license_files(package: dict) -> list[Path]:
+    """Also those in subfolders, where crates keep the C libraries that they carry."""
+    folder = Path(package["manifest_path"]).parent
+    files = {path for path in folder.rglob("*") if LICENSE_NAME.match(path.name) or path.parent.name == "LICENSES"}
+    if package["license_file"]:
+        files.add(folder / package["license_file"])
+    return sorted(path for path in files if path.is_file() and path.suffix not in SOURCE_SUFFIXES)

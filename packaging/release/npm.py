@@ -1,0 +1,41 @@
+"""The npm packages, made by `npm pack`: `sdk/npm`, and for each platform an optional one with the program."""
+
+import json
+
+from toolenv import ROOT
+
+from .inputs import Release
+from .support import Files, run, stage
+
+SDK = ROOT / "sdk/npm"
+
+
+def build(release: Release) -> None:
+    main = json.loads((SDK / "package.json").read_text())
+    # Only a package with a version and its programs is fit to be published.
+    del main["private"]
+    main |= {"version": release.version, "optionalDependencies": {}}
+    for binary in release.one_per_platform(prefer_static=True):
+        cpu = {"x86_64": "x64", "aarch64": "arm64"}[binary.arch]
+        manifest = {
+            "name": f"{main['name']}-{binary.os}-{cpu}",
+            "version": release.version,
+            "description": f"The program of {main['name']} for {binary.triple}.",
+            "license": main["license"],
+            "os": [binary.os],
+            "cpu": [cpu],
+            **({"libc": ["glibc"]} if binary.os == "linux" and not binary.static else {}),
+            # Yarn keeps other packages in archives, from which nothing can be executed.
+            "preferUnplugged": True,
+        }
+        _pack(release, manifest, {"bin/coracle": binary.path, **release.notices(binary)})
+        main["optionalDependencies"][manifest["name"]] = release.version
+    files = {name: SDK / name for name in ("README.md", "cli.js", "index.js", "index.d.ts")}
+    _pack(release, main, {**files, "coracle-ci": ROOT / "sdk/ci/coracle-ci", "LICENSE": ROOT / "LICENSE"})
+
+
+def _pack(release: Release, manifest: dict, files: Files) -> None:
+    files = {**files, "package.json": f"{json.dumps(manifest, indent=2)}\n".encode()}
+    folder = stage(release.work / f"npm-{manifest['name']}", files)
+    cache = f"--cache={release.work / 'npm-cache'}"
+    run("npm", "pack", "--offline", "--no-update-notifier", cache, f"--pack-destination={release.out}", cwd=folder)

@@ -1,0 +1,20 @@
+"""A tarball for each target: one folder with the programs, their notices, and `share`."""
+
+from toolenv import ROOT
+
+from .inputs import Release
+from .support import below, stage, write_tar
+
+
+def build(release: Release) -> None:
+    for binary in release.binaries:
+        stem = release.stem(binary)
+        files = {
+            **release.programs(binary),
+            **release.notices(binary),
+            **below("share", release.share()),
+            "README.md": ROOT / "README.md",
+            "CHANGELOG.md": ROOT / "CHANGELOG.md",
+        }
+        folder = stage(release.work / f"tarball-{binary.triple}", below(stem, files))
+        write_tar(release.out / f"{stem}.tar.gz", folder, release.epoch)

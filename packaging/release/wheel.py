@@ -1,0 +1,64 @@
+"""A wheel for each target, made by hatchling: `sdk/python` with the programs as its scripts."""
+
+import sys
+import tomllib
+
+import tomli_w
+from toolenv import ROOT
+
+from .binaries import GLIBC_MIN, Binary
+from .inputs import Release
+from .support import below, files_of, run, stage
+
+SDK = ROOT / "sdk/python"
+
+# Only a hook can give a wheel of hatchling its tag.
+HOOK = """
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+class Platform(BuildHookInterface):
+    def initialize(self, version, build_data):
+        build_data.update(tag="py3-none-" + self.config["platform"], pure_python=False)
+"""
+
+
+def build(release: Release) -> None:
+    for binary in release.binaries:
+        project = tomllib.loads((SDK / "pyproject.toml").read_text())
+        del project["project"]["dynamic"]
+        project["project"] |= {"version": release.version, "license-files": ["LICENSE", "THIRD-PARTY-LICENSES.txt"]}
+        target = {
+            "shared-scripts": {f"scripts/{name}": name for name in release.programs(binary)},
+            "shared-data": {"share": "share"},
+            "sbom-files": ["sbom.cdx.json"],
+            "hooks": {"custom": {"platform": platform_tag(release, binary)}},
+        }
+        project["tool"]["hatch"] = {"build": {"targets": {"wheel": target}}}
+        files = {
+            "pyproject.toml": tomli_w.dumps(project).encode(),
+            "hatch_build.py": HOOK.encode(),
+            "README.md": SDK / "README.md",
+            **release.notices(binary),
+            **below("src", files_of(SDK / "src")),
+            **below("scripts", release.programs(binary)),
+            **below("share", release.share()),
+        }
+        folder = stage(release.work / f"wheel-{binary.triple}", files)
+        dated = {"SOURCE_DATE_EPOCH": str(release.epoch)}
+        run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", release.out, cwd=folder, env=dated)
+
+
+def platform_tag(release: Release, binary: Binary) -> str:
+    """The platforms on which pip may choose this program (PEP 600, PEP 656)."""
+    if binary.os == "darwin":
+        major, minor = binary.needs
+        # From macOS 11 on pip knows major versions only.
+        version = f"10_{minor}" if major == 10 else f"{major + (minor > 0)}_0"
+        return f"macosx_{version}_{'arm64' if binary.arch == 'aarch64' else binary.arch}"
+    if not binary.static:
+        return "manylinux_{}_{}_{}".format(*binary.needs, binary.arch)
+    musl = f"musllinux_1_1_{binary.arch}"
+    # A static program also serves glibc, unless another wheel already does so for every version.
+    if any((other.os, other.arch, other.needs) == ("linux", binary.arch, GLIBC_MIN) for other in release.binaries):
+        return musl
+    return "manylinux_{}_{}_{}.{}".format(*GLIBC_MIN, binary.arch, musl)

@@ -1,0 +1,37 @@
+"""Gives the scripts of this folder the tools of `requirements.txt`, without touching the system's Python."""
+
+import os
+import re
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+REQUIREMENTS = ROOT / "packaging/requirements.txt"
+TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").absolute()
+
+
+def enter() -> None:
+    """Returns if this Python has the tools. Otherwise runs the script again in a virtual environment that has them."""
+    if sys.version_info < (3, 11):  # noqa: UP036 - this is what tells the user
+        sys.exit("error: Python 3.11 or newer is needed")
+    if _has_tools():
+        return
+    venv = TARGET_DIR / "packaging-venv"
+    python = venv / "bin/python"
+    if Path(sys.prefix).resolve() == venv.resolve():
+        print(f"installing {REQUIREMENTS.name} into {venv}", file=sys.stderr)
+        if subprocess.run([python, "-m", "pip", "install", "-q", "-r", REQUIREMENTS]).returncode or not _has_tools():
+            sys.exit(f"error: cannot install {REQUIREMENTS}")
+    elif not (venv / "bin/pip").exists() and subprocess.run([sys.executable, "-m", "venv", venv]).returncode:
+        sys.exit(f"error: cannot create {venv}; on Debian, install python3-venv")
+    os.execv(python, [python, *sys.argv])
+
+
+def _has_tools() -> bool:
+    pins = re.findall(r"^([\w-]+)(?:\[.*\])?==(\S+)", REQUIREMENTS.read_text(), re.MULTILINE)
+    try:
+        return all(metadata.version(name) == version for name, version in pins)
+    except metadata.PackageNotFoundError:
+        return False
