@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+"""Builds README.md and docs/ into a site with search, and fails on a link to a file or heading that does not exist.
+
+Links to source files lead to $CORACLE_SOURCE_URL/PATH. Without that variable the site has copies of those files.
+To read it: python3 -m http.server --bind 127.0.0.1 --directory OUT
+"""
+
+import argparse
+import codecs
+import os
+import posixpath
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import toolenv
+from toolenv import ROOT
+
+DOCS = ROOT / "docs"
+#: Pages from outside docs/, and their names in the site.
+ADOPTED = {
+    "README.md": "index.md",
+    "CHANGELOG.md": "changelog.md",
+    "CONTRIBUTING.md": "contributing.md",
+    "SECURITY.md": "security.md",
+    "sdk/python/README.md": "python.md",
+}
+#: Code, which is left alone, or the target of a link into the repository.
+CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|(?<=\]\()(?P<path>[^):#\s]+)(?P<anchor>#[^)\s]*)?(?=\))", re.DOTALL)
+#: Marks a folder that this script may replace.
+MARK = ".coracle-site"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--out", type=Path, default=toolenv.TARGET_DIR / "site", help="default: %(default)s")
+    out = parser.parse_args().out
+    if any(out.glob("*")) and not (out / MARK).exists():
+        sys.exit(f"error: {out} has files, and they are not an earlier build of the site")
+    toolenv.enter()
+    with tempfile.TemporaryDirectory(prefix="coracle-site-") as directory:
+        work = Path(directory)
+        stage_pages(work / "docs")
+        (work / "mkdocs.yml").write_text(settings())
+        if subprocess.run([sys.executable, "-m", "zensical", "build", "--strict"], cwd=work).returncode:
+            sys.exit("error: the site was not built")
+        shutil.rmtree(out, ignore_errors=True)
+        shutil.copytree(work / "site", out, dirs_exist_ok=True)
+    (out / MARK).touch()
+    print(out / "index.html")
+
+
+def settings() -> str:
+    text = (ROOT / "packaging/site.yml").read_text()
+    others = [page.name for page in sorted(DOCS.glob("*.md")) if f" {page.name}\n" not in text]
+    return text + (f"  - More: [{', '.join(others)}]\n" if others else "")
+
+
+def stage_pages(folder: Path) -> None:
+    """Copies the pages, whose links are written for the repository, with links that fit the site."""
+    shutil.copytree(DOCS, folder, copy_function=shutil.copyfile)
+    pages = {page: page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
+    pages |= {ROOT / source: name for source, name in ADOPTED.items()}
+    for source, name in pages.items():
+        (folder / name).write_text(relink(source, pages, folder), encoding="utf-8")
+
+
+def relink(source: Path, pages: dict[Path, str], folder: Path) -> str:
+    def replace(match: re.Match) -> str:
+        if not match["path"]:
+            return match[0]
+        target, anchor = (source.parent / match["path"]).resolve(), match["anchor"] or ""
+        if not (target.exists() and target.is_relative_to(ROOT)):
+            sys.exit(f"error: {source.relative_to(ROOT)} links to {match['path']}, which does not exist")
+        if target in pages:
+            name = pages[target] + anchor
+        elif target.is_file() and target.is_relative_to(DOCS):
+            name = target.relative_to(DOCS).as_posix()
+        elif base := os.environ.get("CORACLE_SOURCE_URL"):
+            return f"{base.rstrip('/')}/{target.relative_to(ROOT).as_posix()}{anchor}"
+        else:
+            name = copy_source(target, folder)
+        return posixpath.relpath(name, posixpath.dirname(pages[source]) or ".")
+
+    return CODE_OR_LINK.sub(replace, source.read_text(encoding="utf-8"))
+
+
+def copy_source(source: Path, folder: Path) -> str:
+    """Copies a file, or the listing of a folder, as text that a browser shows. Returns its name in the site."""
+    # Servers hide names that begin with a dot.
+    name = f"source/{source.relative_to(ROOT).as_posix()}.txt".replace("/.", "/_")
+    content = "\n".join(sorted(os.listdir(source))).encode() if source.is_dir() else source.read_bytes()
+    (folder / name).parent.mkdir(parents=True, exist_ok=True)
+    (folder / name).write_bytes(codecs.BOM_UTF8 + content)
+    return name
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,106 @@
+"""Makes a release and gives each test a fresh user. `CORACLE_BIN` names the program.
+
+Compressing the real program takes minutes, so by default the packages carry small programs of the system in its place.
+`CORACLE_PACKAGE_REAL=1` packages the real one, and `CORACLE_RELEASE=DIR` tests a release that exists.
+"""
+
+import json
+import os
+import platform
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+from support import ROOT, need, run
+
+ARCH = platform.machine().replace("arm64", "aarch64")
+#: Programs that every Linux with glibc has: one that is linked dynamically and one that is static.
+SHELL, STATIC = "/bin/sh", "/sbin/ldconfig"
+CORACLE = Path(os.environ.get("CORACLE_BIN") or ROOT / "target/release/coracle").absolute()
+IS_REAL = bool(os.environ.get("CORACLE_RELEASE") or os.environ.get("CORACLE_PACKAGE_REAL"))
+
+
+@pytest.fixture(autouse=True)
+def home(monkeypatch):
+    """An empty home that is also the working directory. Its path is short, as those of unix sockets must be."""
+    with tempfile.TemporaryDirectory() as directory:
+        for name in [name for name in os.environ if name.startswith(("CORACLE_", "XDG_")) or name == "KUBECONFIG"]:
+            if name != "CORACLE_SKIP_LOG":
+                monkeypatch.delenv(name)
+        monkeypatch.setenv("HOME", directory)
+        monkeypatch.setenv("no_proxy", "*")
+        monkeypatch.chdir(directory)
+        yield Path(directory)
+
+
+@pytest.fixture(scope="session")
+def inputs(tmp_path_factory):
+    """A folder with `share`, a key pair, and the metadata of a small workspace."""
+    need("minisign")
+    folder = tmp_path_factory.mktemp("inputs")
+    (folder / "share/completions").mkdir(parents=True)
+    for shell in ("bash", "zsh", "fish"):
+        (folder / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
+    (folder / "share/man").mkdir()
+    run(CORACLE, "man", folder / "share/man")
+    run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=folder)
+    write_metadata(folder)
+    return folder
+
+
+def write_metadata(folder):
+    """As cargo describes `coracle`, which needs `direct` and so `indirect`, and has `tester` for its tests."""
+    edges = {"coracle": {"direct": None, "tester": "dev"}, "direct": {"indirect": None}, "indirect": {}, "tester": {}}
+    packages, nodes, lock = [], [], ""
+    for name, dependencies in edges.items():
+        (folder / name / "vendored").mkdir(parents=True)
+        (folder / name / "vendored/LICENSE-MIT").write_text(f"Copyright {name}")
+        source = None if name == "coracle" else "registry+https://example.com"
+        packages.append(
+            {"id": name, "name": name, "version": "1.0.0", "license": "MIT/Apache-2.0", "license_file": None}
+            | {"authors": [], "source": source, "manifest_path": str(folder / name / "Cargo.toml")}
+        )
+        nodes.append({"id": name, "deps": [{"pkg": d, "dep_kinds": [{"kind": k}]} for d, k in dependencies.items()]})
+        lock += f'[[package]]\nname = "{name}"\nversion = "1.0.0"\n' + (f'checksum = "{"ab" * 32}"\n' * bool(source))
+    (folder / "Cargo.lock").write_text(lock)
+    workspace = {"workspace_root": str(folder), "workspace_default_members": ["coracle"]}
+    (folder / "metadata.json").write_text(json.dumps({"packages": packages, "resolve": {"nodes": nodes}, **workspace}))
+
+
+@pytest.fixture(scope="session")
+def package(inputs):
+    """Runs `package.py` and returns what it printed."""
+
+    def package(out, *flags, signed=True, **options):
+        common = ["--version=1.2.3-rc.1", "--share", inputs / "share", "--cargo-metadata", inputs / "metadata.json"]
+        env = {"SOURCE_DATE_EPOCH": 1_800_000_000, "CORACLE_SIGNING_KEY": (inputs / "key").read_text() * signed}
+        return run(sys.executable, ROOT / "packaging/package.py", *common, "--out", out, *flags, env=env, **options)
+
+    return package
+
+
+@pytest.fixture(scope="session")
+def release(request, tmp_path_factory):
+    """The folder of a release for this machine."""
+    if existing := os.environ.get("CORACLE_RELEASE"):
+        return request.config.invocation_params.dir / existing
+    need("dpkg-deb", "npm")
+    out = tmp_path_factory.mktemp("release")
+    request.getfixturevalue("package")(out, f"--binary={ARCH}-unknown-linux-gnu={CORACLE if IS_REAL else SHELL}")
+    return out
+
+
+@pytest.fixture
+def user(home, release, monkeypatch):
+    """A user who has `$RELEASE`, and whose `PATH` has `~/.local/bin` but no other `coracle`."""
+    if not IS_REAL:
+        # The installed program is a shell, so `coracle up` runs the script `up` of the working directory.
+        for command in ("up", "run", "image", "debug", "version"):
+            (home / command).write_text(f'exec "{CORACLE}" {command} "$@"\n')
+    path = [folder for folder in os.get_exec_path() if not shutil.which("coracle", path=folder)]
+    monkeypatch.setenv("PATH", os.pathsep.join([str(home / ".local/bin"), *path]))
+    monkeypatch.setenv("RELEASE", str(release))
+    # Root's default is not in its home.
+    monkeypatch.setenv("CORACLE_PREFIX", str(home / ".local"))

@@ -1,0 +1,132 @@
+"""`coracle-ci`, and the actions and snippets of docs/testing.md that call it."""
+
+import os
+import re
+import shutil
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+from conftest import CORACLE
+from support import ROOT, SECONDS_MAX, background, example, need, read_until, run, sh
+
+SCRIPT = ROOT / "sdk/ci/coracle-ci"
+E2E = """#!/bin/sh -e
+[ "$(kubectl get deployment hello -o 'jsonpath={.status.readyReplicas}')" = 3 ]
+curl -fsS --retry 20 --retry-all-errors "http://$CORACLE_NODE_IP:30080/"
+exit "${E2E_STATUS:-0}"
+"""
+
+
+@pytest.fixture
+def scratch(monkeypatch):
+    """The temporary directory of the job."""
+    with tempfile.TemporaryDirectory() as directory:
+        monkeypatch.setenv("TMPDIR", directory)
+        yield Path(directory)
+
+
+@pytest.fixture
+def checkout(user, release, scratch, monkeypatch):
+    """The project that the snippets are written for."""
+    need("kubectl", "curl")
+    shutil.copy(ROOT / "wasm-samples/prebuilt/hello.wasm", "app.wasm")
+    manifest = (ROOT / "wasm-samples/hello.yaml").read_text().replace("coracle.local/samples/hello:latest", "app:v1")
+    Path("deploy.yaml").write_text(manifest)
+    Path("e2e.sh").write_text(E2E)
+    Path("e2e.sh").chmod(0o755)
+    monkeypatch.setenv("CORACLE_DOWNLOAD_URL", release.as_uri())
+
+
+def assert_is_dump(folder):
+    texts = [file.read_text(errors="replace") for file in folder.rglob("*") if file.is_file()]
+    assert (folder / "coracle.log").exists() and any("app:v1" in text for text in texts)
+
+
+def test_gitlab_and_jenkins_run_the_tests_and_keep_a_dump_when_those_fail(checkout, scratch):
+    job = yaml.safe_load(example("docs/testing.md", "## GitLab CI"))["e2e"]
+    assert re.findall(r"sh '(.*)'", example("docs/testing.md", "## Jenkins")) == job["script"]
+    assert job["script"][1].endswith(example("docs/testing.md", "## Any job").strip())
+    [artifact] = map(Path, job["artifacts"]["paths"])
+    assert "Hello from hello-" in sh("\n".join(job["script"]))
+    assert not artifact.exists()
+    sh(job["script"][1], env={"E2E_STATUS": 7}, status=7)
+    assert_is_dump(artifact)
+    assert os.listdir(scratch) == []
+
+
+class Runner:
+    """As much of GitHub's runner as our composite actions need."""
+
+    def __init__(self, temp):
+        self.files = {name: Path(name).absolute() for name in ("GITHUB_ENV", "GITHUB_PATH", "GITHUB_OUTPUT")}
+        self.temp = temp
+        for file in self.files.values():
+            file.touch()
+
+    def env(self):
+        exported = dict(line.split("=", 1) for line in self.files["GITHUB_ENV"].read_text().splitlines())
+        path = os.pathsep.join([*self.files["GITHUB_PATH"].read_text().splitlines(), os.environ["PATH"]])
+        return {**self.files, **exported, "PATH": path, "RUNNER_TEMP": self.temp}
+
+    def step(self, step, inputs=None, folder=""):
+        if "run" in step:
+            context = {f"inputs.{name}": value for name, value in (inputs or {}).items()}
+            env = {name: self.expand(value, context) for name, value in step.get("env", {}).items()}
+            env |= {**self.env(), "GITHUB_ACTION_PATH": folder}
+            run("bash", "-eo", "pipefail", "-c", step["run"], env=env)
+        elif step["uses"].startswith("OWNER/coracle/"):
+            folder = ROOT / step["uses"].removeprefix("OWNER/coracle/").partition("@")[0]
+            action = yaml.safe_load((folder / "action.yml").read_text())
+            defaults = {name: spec.get("default", "") for name, spec in action["inputs"].items()}
+            variables = {"vars.CORACLE_DOWNLOAD_URL": os.environ["CORACLE_DOWNLOAD_URL"]}
+            given = {name: self.expand(value, variables) for name, value in step.get("with", {}).items()}
+            assert given.keys() <= defaults.keys()
+            for inner in action["runs"]["steps"]:
+                self.step(inner, defaults | given, folder)
+
+    @staticmethod
+    def expand(text, context):
+        return re.sub(r"\$\{\{ (.*?) }}", lambda m: "" if m[1].startswith("github.") else context[m[1]], text)
+
+
+def test_the_actions_start_a_cluster_for_later_steps_and_dump_it(checkout, scratch):
+    runner = Runner(scratch)
+    try:
+        for step in yaml.safe_load(example("docs/testing.md", "## GitHub Actions"))["jobs"]["e2e"]["steps"]:
+            runner.step(step)
+        assert_is_dump(scratch / "coracle-dump")
+    finally:
+        if "CORACLE_CI_DIR" in runner.env():
+            run(SCRIPT, "stop", env=runner.env())
+    assert sorted(os.listdir(scratch)) == ["coracle", "coracle-dump"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [(["--up-flag", "--no-such-flag"], "did not start"), (["--image", "no such.wasm=a:v1"], "no such.wasm")],
+)
+def test_the_command_does_not_run_without_its_cluster(scratch, flags, message):
+    assert message in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
+    assert not Path("ran").exists() and os.listdir(scratch) == []
+
+
+def test_a_workload_that_never_comes_up_fails_the_job(scratch):
+    need("kubectl")
+    flags = ["--agents", "0", "--timeout", "1", "--manifest", ROOT / "wasm-samples/hello.yaml"]
+    assert "timed out" in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
+    assert not Path("ran").exists() and Path("coracle-dump/coracle.log").exists()
+
+
+def test_the_cluster_ends_when_the_script_is_killed(scratch):
+    command = """sh -c 'echo "at $CORACLE_DATA_DIR"; exec cat'"""
+    with background(f"CORACLE_BIN={CORACLE} exec {SCRIPT} run --agents 0 -- {command}") as job:
+        data_dir = Path(read_until(job, "at "))
+        assert data_dir.is_dir()
+        job.kill()
+        deadline = time.monotonic() + SECONDS_MAX
+        while data_dir.exists():
+            assert time.monotonic() < deadline
+            time.sleep(0.05)

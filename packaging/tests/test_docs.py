@@ -1,0 +1,79 @@
+"""The site builds, the documentation's commands are ones that the program knows, and our scripts are tidy."""
+
+import os
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import CORACLE
+from support import ROOT, background, commands, need, read_until, run, sh
+
+
+@pytest.fixture
+def installed(home, monkeypatch):
+    (home / "bin").mkdir()
+    (home / "bin/coracle").symlink_to(CORACLE)
+    (home / "bin/coracle-ci").symlink_to(ROOT / "sdk/ci/coracle-ci")
+    monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
+
+
+def test_the_site_has_every_page_in_its_search_index():
+    run(sys.executable, ROOT / "packaging/build_site.py", "--out", "site")
+    index = Path("site/search.json").read_text()
+    assert [page.name for page in ROOT.glob("docs/*.md") if f'"{page.stem}.html' not in index] == []
+
+
+@pytest.mark.parametrize(("target", "message"), [("no.rs", "no.rs, which"), ("install.md#no", "anchor does not")])
+def test_a_broken_link_fails_the_site(target, message):
+    for name in ("packaging/build_site.py", "packaging/toolenv.py", "packaging/requirements.txt"):
+        Path(name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, name)
+    Path("packaging/site.yml").write_text("site_name: Test\nnav:\n  - index.md\n")
+    sh("mkdir -p docs sdk/python; touch README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md sdk/python/README.md")
+    Path("docs/install.md").write_text("# Install\n")
+    Path("docs/broken.md").write_text(f"[a link]({target})\n")
+    assert message in run(sys.executable, "packaging/build_site.py", "--out", "site", status=1)
+
+
+def test_the_program_knows_every_command_and_flag_of_the_examples():
+    pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/*.md")]
+    blocks = [block for page in pages for block in page.read_text().split("```")[1::2]]
+    lines = {line for block in blocks for line in re.findall(r"^coracle (.*)", block.replace("\\\n", ""), re.MULTILINE)}
+    assert len(lines) > 20
+    for line in sorted(lines):
+        words = shlex.split(re.split(r" (?:[|>&#]|-- )", line)[0])
+        # Values may be placeholders, at which the parser would stop: ask for the help of the words before any flag.
+        first_flag = next((at for at, word in enumerate(words) if word.startswith("-")), len(words))
+        help_text = run(CORACLE, *words[:first_flag], "--help")
+        for flag in (word.partition("=")[0] for word in words if re.match(r"--\w", word)):
+            assert re.search(rf"{flag}(?![\w-])", help_text), f"coracle {line}"
+
+
+def test_first_steps_of_an_edge_device(installed):
+    server, token, agent = (line.replace("MASTER", "127.0.0.1") for line in commands("README.md", "**Run a worker"))
+    with background(f"exec {server} --port 0 --peer-port 0") as master:
+        kubeconfig = Path(read_until(master, "kubeconfig: "))
+        [port] = re.findall(r"server: https://127.0.0.1:(\d+)", kubeconfig.read_text())
+        agent = agent.replace("DEVICE", "127.0.0.1").replace("6443", port)
+        agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
+        with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0"):
+            assert "hello answers at" in sh("coracle run coracle.local/samples/hello")
+
+
+def test_first_steps_in_ci(installed):
+    need("kubectl")
+    [command] = commands("README.md", "**Test against a cluster in CI.**")
+    assert re.search(r"node-1 +Ready", sh(command))
+
+
+def test_python_is_formatted_and_has_no_lints():
+    for check in (["format", "--check"], ["check"]):
+        run(sys.executable, "-m", "ruff", *check, "--no-cache", "packaging", "sdk", cwd=ROOT)
+
+
+def test_shell_scripts_have_no_lints():
+    need("shellcheck")
+    run("shellcheck", "packaging/install.sh", "sdk/ci/coracle-ci", cwd=ROOT)

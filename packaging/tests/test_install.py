@@ -1,0 +1,88 @@
+"""Each package is installed as the documentation says, and runs the README's sample. `pytest -rP` shows the times."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+from support import background, commands, example, need, read_until, run, sh
+
+pytestmark = pytest.mark.usefixtures("user")
+
+FREE_PORTS = "--port 0 --gateway-http-port 0 --gateway-https-port 0"
+
+
+@contextlib.contextmanager
+def timed(what):
+    began = time.monotonic()
+    yield
+    print(f"{what}: {time.monotonic() - began:.2f} s")
+
+
+def run_sample():
+    need("curl")
+    up, deploy, curl = commands("README.md", "**Deploy WebAssembly.**")
+    with background(f"exec {up} {FREE_PORTS}") as cluster:
+        with timed("the sample answers"):
+            read_until(cluster, "kubeconfig: ")
+            [port] = re.findall(r"https://hello.localhost:(\d+)/", sh(deploy))
+            assert "Hello from hello-" in sh(curl.replace("8443", port))
+        cluster.send_signal(signal.SIGTERM)
+        assert cluster.wait() == 0
+    assert sh("coracle-ci run -- printenv CORACLE_NODE_IP").startswith("127.")
+
+
+def test_the_script(home):
+    assert commands("README.md", "## Install") == commands("docs/install.md", "## The script")
+    with timed("installed"):
+        sh(example("README.md", "## Install"))
+    assert sorted(os.listdir(home / ".local/bin")) == ["coracle", "coracle-ci"]
+    for file in ("man/man1/coracle.1", "bash-completion/completions/coracle", "doc/coracle/THIRD-PARTY-LICENSES.txt"):
+        assert (home / ".local/share" / file).is_file()
+    run_sample()
+
+
+def test_the_wheel(home, monkeypatch):
+    run(sys.executable, "-m", "venv", "--without-pip", "venv")
+    # What installing PyYAML would do, without a network.
+    [site_packages] = home.glob("venv/lib/python*/site-packages")
+    installed = Path(yaml.__file__).parent
+    for folder in [installed, *installed.parent.glob("[pP]y[yY][aA][mM][lL]-*.dist-info")]:
+        shutil.copytree(folder, site_packages / folder.name)
+    with timed("installed"):
+        sh(example("docs/install.md", "## Python").replace("pip", f"{sys.executable} -m pip --python venv", 1))
+    # The environment is not activated, so the program is not on PATH.
+    script = "from coracle_cluster import Cluster\nwith Cluster(agents=0) as cluster: print(cluster.get('/readyz'))"
+    assert run("venv/bin/python", "-c", script) == "ok\n"
+    [entry_points] = site_packages.glob("coracle_cluster-*/entry_points.txt")
+    assert "[pytest11]\ncoracle_cluster.plugin = coracle_cluster.plugin" in entry_points.read_text()
+    monkeypatch.setenv("PATH", str(home / "venv/bin"), prepend=os.pathsep)
+    run_sample()
+
+
+def test_the_npm_package(home, monkeypatch):
+    need("npm")
+    (home / "package.json").write_text("{}")
+    with timed("installed"):
+        sh(example("docs/install.md", "## npm"), env={"npm_config_offline": "true"})
+    monkeypatch.setenv("PATH", str(home / "node_modules/.bin"), prepend=os.pathsep)
+    run_sample()
+    assert "--no-such-flag" in sh("CORACLE_BIN=$(command -v coracle) coracle up --no-such-flag", status=2)
+    sh("rm -r node_modules/coracle-cluster-*")
+    assert "is not installed" in sh("coracle version", status=1)
+
+
+def test_the_deb(home, release, monkeypatch):
+    need("dpkg-deb")
+    [deb] = release.glob(f"coracle_*_{sh('dpkg --print-architecture').strip()}.deb")
+    with timed("unpacked"):
+        run("dpkg-deb", "--extract", deb, "root")
+    assert (home / "root/usr/share/man/man1/coracle.1.gz").is_file()
+    monkeypatch.setenv("PATH", str(home / "root/usr/bin"), prepend=os.pathsep)
+    run_sample()

@@ -1,0 +1,130 @@
+"""What `package.py` makes and refuses, and what `install.sh` refuses."""
+
+import json
+import os
+import shutil
+import struct
+import tarfile
+import tomllib
+from pathlib import Path
+
+import pytest
+from conftest import ARCH, SHELL, STATIC
+from cyclonedx.schema import SchemaVersion
+from cyclonedx.validation.json import JsonStrictValidator
+from support import ROOT, need, run, sh
+
+VERSION = "1.2.3-rc.1"
+GNU, MUSL = f"{ARCH}-unknown-linux-gnu", f"{ARCH}-unknown-linux-musl"
+GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[ARCH]
+
+
+@pytest.fixture(scope="module")
+def flags(tmp_path_factory):
+    """Three targets. That for macOS is the header of a program for arm64 and version 11."""
+    need("dpkg-deb", "npm", "umoci")
+    mach_o = tmp_path_factory.mktemp("macos") / "coracle"
+    header = struct.pack("<8I", 0xFEEDFACF, 0x0100000C, 0, 2, 1, 24, 0, 0)
+    mach_o.write_bytes(header + struct.pack("<6I", 0x32, 24, 1, 11 << 16, 14 << 16, 0))
+    binaries = [f"{GNU}={SHELL}", f"{MUSL}={STATIC}", f"aarch64-apple-darwin={mach_o}"]
+    return ["--download-url=file:///srv/coracle/", "--binary", *binaries]
+
+
+@pytest.fixture(scope="module")
+def out(package, flags, tmp_path_factory):
+    out = tmp_path_factory.mktemp("out")
+    package(out, *flags)
+    return out
+
+
+def test_another_run_gives_the_same_bytes(package, flags, out):
+    package("again", *flags, umask=0o077)
+    for name in ("SHA256SUMS", "SHA256SUMS.sig"):
+        assert Path("again", name).read_text() == (out / name).read_text()
+    listed = {line.split(":")[0] for line in run("sha256sum", "--check", "SHA256SUMS", cwd=out).splitlines()}
+    assert listed == {file.name for file in out.iterdir() if file.suffix != ".sig"} - {"SHA256SUMS"}
+
+
+def test_packages_promise_what_their_programs_need(out):
+    glibc = run("dpkg-deb", "--field", out / f"coracle_{VERSION}_{GO_ARCH}.deb", "Depends").strip()
+    minor = int(glibc.removeprefix("libc6 (>= 2.").removesuffix(")"))
+    assert minor > 17 and f"GLIBC_2.{minor}\0".encode() in Path(SHELL).read_bytes()
+    tags = ["macosx_11_0_arm64", f"manylinux_2_17_{ARCH}.musllinux_1_1_{ARCH}", f"manylinux_2_{minor}_{ARCH}"]
+    assert {file.name for file in out.glob("*.whl")} == {f"coracle_cluster-1.2.3rc1-py3-none-{t}.whl" for t in tags}
+    with tarfile.open(out / f"coracle-cluster-{VERSION}.tgz") as tar:
+        optional = json.load(tar.extractfile("package/package.json"))["optionalDependencies"]
+    assert len(optional) == 2 and all((out / f"{name}-{v}.tgz").exists() for name, v in optional.items())
+
+
+def test_cargo_binstall_finds_a_signed_program(out):
+    binstall = tomllib.loads((ROOT / "crates/coracle/Cargo.toml").read_text())["package"]["metadata"]["binstall"]
+
+    def fill(template):
+        return template.replace("{ version }", VERSION).replace("{ target }", GNU).replace("{ bin }", "coracle")
+
+    tarball = out / fill(binstall["pkg-url"]).rpartition("/")[2]
+    with tarfile.open(tarball) as tar:
+        assert tar.getmember(fill(binstall["bin-dir"])).mode == 0o755
+    run("minisign", "-V", "-H", "-p", out / "minisign.pub", "-m", tarball, "-x", f"{tarball}.sig")
+
+
+def test_the_inventory_has_what_is_needed_at_run_time(out):
+    text = (out / f"coracle-{VERSION}-{GNU}.cdx.json").read_text()
+    assert JsonStrictValidator(SchemaVersion.V1_5).validate_str(text) is None
+    purls = {component["name"]: component.get("purl") for component in json.loads(text)["components"]}
+    assert purls == {"coracle": None, "direct": "pkg:cargo/direct@1.0.0", "indirect": "pkg:cargo/indirect@1.0.0"}
+    licenses = (out / f"coracle-{VERSION}-{GNU}.licenses.txt").read_text()
+    assert "indirect@1.0.0: MIT OR Apache-2.0" in licenses and "Copyright indirect" in licenses
+    assert "tester" not in licenses
+
+
+def test_the_image_is_read_as_oci_and_as_dockers_archive(out):
+    need("skopeo")
+    archive = out / f"coracle-{VERSION}-{GO_ARCH}.oci.tar"
+    for source in (f"oci-archive:{archive}:{VERSION}", f"docker-archive:{archive}:coracle:{VERSION}"):
+        config = json.loads(run("skopeo", "--tmpdir=.", "inspect", "--config", source, stderr=None))
+        assert (config["os"], config["architecture"]) == ("linux", GO_ARCH)
+    sh(f"mkdir layout && tar -xf {archive} -C layout && umoci unpack --rootless --image layout:{VERSION} bundle")
+    root = Path("bundle/rootfs")
+    for program in (config["config"]["Entrypoint"][0], "/bin/k3s", "/bin/ctr", "/bin/cat"):
+        assert (root / program[1:]).read_bytes() == Path(STATIC).read_bytes()
+    assert all((root / volume[1:]).stat().st_mode & 0o7777 == 0o1777 for volume in config["config"]["Volumes"])
+
+
+def test_what_is_left_out_is_said(package):
+    printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False)
+    assert "needs a static program" in printed and "nothing is signed" in printed
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ([f"--binary={MUSL}={SHELL}"], "is not static"),
+        ([f"--binary=aarch64-apple-darwin={SHELL}"], "is not a program for"),
+        ([f"--binary={'aarch64' if ARCH == 'x86_64' else 'x86_64'}-unknown-linux-gnu={SHELL}"], "it is for EM_"),
+        ([f"--binary={GNU}={SHELL}", "--version=1.0"], "expected X.Y.Z"),
+    ],
+)
+def test_wrong_inputs_are_refused(package, flags, message):
+    assert message in package("out", *flags, status=1)
+    assert not Path("out").exists()
+
+
+def test_the_script_installs_nothing_that_was_changed(out):
+    need("curl")
+    copy = Path(shutil.copytree(out, "copy")).absolute()
+    piped = f"sh -s -- --prefix prefix < {out}/install.sh"
+    assert "cannot get file:///srv/coracle/SHA256SUMS" in sh(piped, status=1)
+    served = {"CORACLE_DOWNLOAD_URL": copy.as_uri()}
+    with (copy / f"coracle-{VERSION}-{GNU}.tar.gz").open("ab") as tarball:
+        tarball.write(b"\0")
+    assert "does not have the checksum" in sh(piped, status=1, env=served)
+    sh("sha256sum *.tar.gz > SHA256SUMS", cwd=copy)
+    assert "does not have the signature" in sh(piped, status=1, env=served)
+    assert os.listdir("prefix/bin") == []
+
+
+def test_the_script_tries_the_static_program_when_the_other_does_not_run(out):
+    # Neither stand-in knows the argument `version`.
+    printed = sh(f"sh {out}/install.sh --prefix prefix", status=1)
+    assert printed.index(f"{GNU} does not run") < printed.index(f"{MUSL} does not run") < printed.index("error")
