@@ -6,7 +6,8 @@
 //! binding was written the assumption has a deadline: should the API never confirm it, the
 //! pod's share of the node is freed again.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::framework::NodeChange;
 use super::node_info::NodeInfo;
 use super::pod_info::{PodInfo, Uid};
 use super::storage::Storage;
+use super::topology::{DomainCounts, Namespaces, PodSelector, Query, Topology};
 use crate::object::Labels;
 
 /// How long a written binding may remain unconfirmed. Informers lag by milliseconds; a
@@ -34,10 +36,9 @@ pub struct Cluster {
     deadlines: BTreeSet<(Duration, Uid)>,
     /// On how many nodes an image is.
     image_nodes: HashMap<String, usize>,
-    /// Pods that want others away.
-    repelling: HashSet<Uid>,
-    /// The labels of namespaces.
-    namespaces: HashMap<String, Labels>,
+    /// In a cell, since a question that a cycle asks is remembered.
+    topology: RefCell<Topology>,
+    namespaces: Namespaces,
     storage: Storage,
     /// Pods that wait for others to leave a node.
     nominated: HashMap<Uid, (Arc<PodInfo>, Arc<str>)>,
@@ -89,17 +90,21 @@ impl Cluster {
         self.image_nodes.get(image).copied().unwrap_or(0)
     }
 
-    /// The pods that want others away, each with its node.
-    pub fn repelling_pods(&self) -> impl Iterator<Item = (&PodInfo, &NodeInfo)> {
-        self.repelling.iter().filter_map(|uid| {
-            let placed = self.pods.get(uid)?;
-            Some((&*placed.info, self.node(&placed.node)?))
-        })
+    /// Pods by topology domain. Drop the answer before the cluster changes, or it has to be copied.
+    pub fn count_pods(&self, query: Query) -> Arc<DomainCounts> {
+        self.topology.borrow_mut().counts(query, self.nodes_from(0), &self.namespaces)
     }
 
-    /// The labels of a namespace.
-    pub fn namespace_labels(&self, name: &str) -> Option<&Labels> {
-        self.namespaces.get(name)
+    /// Where the pods are whose anti-affinity keeps this one away, each count with its topology key.
+    pub fn repelling(&self, pod: &PodInfo) -> Vec<(String, Arc<DomainCounts>)> {
+        let topology = self.topology.borrow();
+        let terms = topology.anti_affinities().iter().filter(|term| self.selects(&term.selector, pod));
+        terms.map(|term| (term.topology_key.clone(), Arc::clone(&term.owners))).collect()
+    }
+
+    /// Whether a selector matches a pod, by the labels that namespaces have here.
+    pub fn selects(&self, selector: &PodSelector, pod: &PodInfo) -> bool {
+        selector.matches(pod, &self.namespaces)
     }
 
     /// Claims, volumes and classes.
@@ -141,10 +146,13 @@ impl Cluster {
 
     /// Takes in the labels of a namespace; `None` when it is gone.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
-        match labels {
+        let before = match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
             None => self.namespaces.remove(name),
         };
+        if before.as_ref() != self.namespaces.get(name) {
+            self.topology.get_mut().invalidate();
+        }
     }
 
     /// Whether the pod has a node, or is assumed to.
@@ -162,8 +170,11 @@ impl Cluster {
         if info.node().is_none() {
             self.known += 1;
         }
-        info.set_node(Some(Arc::clone(node)));
-        for image in info.images().keys() {
+        match change {
+            NodeChange::NONE => info.set_node(Some(Arc::clone(node))),
+            _ => self.move_node(at, Some(Arc::clone(node))),
+        }
+        for image in self.nodes[at].images().keys() {
             *self.image_nodes.entry(image.clone()).or_default() += 1;
         }
         self.forget_images(&before);
@@ -178,7 +189,7 @@ impl Cluster {
             return;
         }
         let images: Vec<String> = info.images().keys().cloned().collect();
-        info.set_node(None);
+        self.move_node(at, None);
         self.known -= 1;
         self.forget_images(&images);
         self.drop_if_empty(at);
@@ -220,11 +231,11 @@ impl Cluster {
     /// A pod is gone, or takes nothing any more.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let placed = self.pods.remove(uid)?;
-        self.repelling.remove(uid);
         if let State::Written { deadline } = placed.state {
             self.deadlines.remove(&(deadline, Arc::clone(&placed.info.uid)));
         }
         if let Some(&at) = self.index.get(&placed.node) {
+            self.topology.get_mut().update(&placed.info, &self.nodes[at], -1, &self.namespaces);
             self.nodes[at].remove_pod(uid);
             self.drop_if_empty(at);
         }
@@ -253,10 +264,17 @@ impl Cluster {
         self.nominated.remove(&info.uid);
         let at = self.slot(&node);
         self.nodes[at].add_pod(Arc::clone(&info));
-        if !info.anti_affinity().is_empty() {
-            self.repelling.insert(Arc::clone(&info.uid));
-        }
+        self.topology.get_mut().update(&info, &self.nodes[at], 1, &self.namespaces);
         self.pods.insert(Arc::clone(&info.uid), Placed { info, node, state });
+    }
+
+    /// Replaces a node's object by one that may be in other topology domains.
+    fn move_node(&mut self, at: usize, node: Option<Arc<Node>>) {
+        let (topology, info) = (self.topology.get_mut(), &mut self.nodes[at]);
+        topology.invalidate();
+        info.pods().for_each(|pod| topology.update(pod, info, -1, &self.namespaces));
+        info.set_node(node);
+        info.pods().for_each(|pod| topology.update(pod, info, 1, &self.namespaces));
     }
 
     fn slot(&mut self, name: &str) -> usize {

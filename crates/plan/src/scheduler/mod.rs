@@ -3,6 +3,7 @@
 //!
 //! - [`cluster`] holds the nodes and what their pods take, kept up to date by increments;
 //! - [`storage`] holds claims, volumes and classes;
+//! - [`topology`] counts pods by zone or host;
 //! - [`queue`] holds the pods that wait, and knows when to look at them again;
 //! - [`schedule`] finds a node for one pod through the plugins of a [`framework`];
 //! - [`preemption`] finds less important pods to make room;
@@ -22,3 +23,4 @@ pub mod schedule;
 pub mod storage;
 #[cfg(test)]
 pub(crate) mod testing;
+pub mod topology;

@@ -14,6 +14,9 @@ use super::resources::{Resources, allocatable_pods};
 pub struct NodeInfo {
     name: Arc<str>,
     node: Option<Arc<Node>>,
+    /// Copied from the object, which a look at thousands of nodes then need not load.
+    taints: Vec<Taint>,
+    is_unschedulable: bool,
     allocatable: Resources,
     allocatable_pods: i64,
     requested: Resources,
@@ -30,6 +33,8 @@ impl NodeInfo {
         Self {
             name,
             node: None,
+            taints: Vec::new(),
+            is_unschedulable: false,
             allocatable: Resources::default(),
             allocatable_pods: 0,
             requested: Resources::default(),
@@ -58,14 +63,12 @@ impl NodeInfo {
 
     /// Its taints.
     pub fn taints(&self) -> &[Taint] {
-        let spec = self.node().and_then(|node| node.spec.as_ref());
-        spec.and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
+        &self.taints
     }
 
     /// Whether it was cordoned.
     pub fn is_unschedulable(&self) -> bool {
-        let spec = self.node().and_then(|node| node.spec.as_ref());
-        spec.and_then(|spec| spec.unschedulable).unwrap_or(false)
+        self.is_unschedulable
     }
 
     /// What pods may take of it.
@@ -120,6 +123,9 @@ impl NodeInfo {
     }
 
     pub(super) fn set_node(&mut self, node: Option<Arc<Node>>) {
+        let spec = node.as_ref().and_then(|node| node.spec.as_ref());
+        self.taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
+        self.is_unschedulable = spec.and_then(|spec| spec.unschedulable).unwrap_or(false);
         let status = node.as_ref().and_then(|node| node.status.as_ref());
         let list = status.and_then(|status| status.allocatable.as_ref());
         self.allocatable = list.map(Resources::from_list).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodAffinityTerm, PodSpec, Toleration};
+use k8s_openapi::api::core::v1::{Affinity, Container, Pod, PodAffinityTerm, PodSpec, Toleration};
 
 use super::resources::{Resources, pod_requests, pod_usage};
 
@@ -86,6 +86,24 @@ impl PodInfo {
         let required =
             affinity.and_then(|all| all.required_during_scheduling_ignored_during_execution.as_deref());
         required.unwrap_or_default()
+    }
+
+    /// Whether it likes some nodes better than others, by their labels or by the pods there.
+    pub fn has_preferences(&self) -> bool {
+        let Some(spec) = self.spec() else { return false };
+        let mut constraints = spec.topology_spread_constraints.iter().flatten();
+        let prefers = |all: &Affinity| {
+            let (node, near, away) = (&all.node_affinity, &all.pod_affinity, &all.pod_anti_affinity);
+            node.as_ref().is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
+                || near
+                    .as_ref()
+                    .is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
+                || away
+                    .as_ref()
+                    .is_some_and(|it| it.preferred_during_scheduling_ignored_during_execution.is_some())
+        };
+        constraints.any(|one| one.when_unsatisfiable == "ScheduleAnyway")
+            || spec.affinity.as_ref().is_some_and(prefers)
     }
 
     /// Its tolerations.

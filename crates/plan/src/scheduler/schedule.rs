@@ -13,7 +13,7 @@ use super::pod_info::PodInfo;
 
 /// Among so many nodes all that can run the pod are compared.
 const COMPARED_NODES_MIN: usize = 100;
-/// The least share of a large cluster that is compared, in percent.
+/// The least share of a large cluster that is compared for a pod with preferences, in percent.
 const COMPARED_PERCENT_MIN: usize = 5;
 /// The share begins at 50% and falls by one for each so many nodes.
 const NODES_PER_PERCENT: usize = 125;
@@ -157,7 +157,9 @@ impl<'a> Cycle<'a> {
     }
 
     fn filter_all(&self, turn: &mut usize) -> FeasibleNodes<'a> {
-        let enough = compared_nodes(self.cluster.len());
+        // Without preferences a pod looks for little but room, and a hundred nodes show enough of that.
+        let enough =
+            if self.pod.has_preferences() { compared_nodes(self.cluster.len()) } else { COMPARED_NODES_MIN };
         let mut found = FeasibleNodes::default();
         let mut looked_at = 0;
         for node in self.cluster.nodes_from(*turn) {
@@ -400,7 +402,7 @@ mod tests {
         let mut turn = 0;
         let pod = MakePod::new("p").info();
         let placement = schedule(&framework, &cluster, &pod, &mut turn, 0).ok().unwrap();
-        assert_eq!((placement.evaluated, turn), (144, 144));
+        assert_eq!((placement.evaluated, turn), (100, 100));
     }
 
     #[test]

@@ -2,12 +2,11 @@
 //! in common (a host name, a zone). Those that are there already are heeded too: a pod is not put
 //! where one of them wants it away.
 
-use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
 
 use super::stretch;
-use crate::object::selects;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
     ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, PreScore,
@@ -15,6 +14,7 @@ use crate::scheduler::framework::{
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
+use crate::scheduler::topology::{DomainCounts, PodSelector, Query};
 
 const NAME: &str = "InterPodAffinity";
 const EXISTING: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
@@ -25,22 +25,21 @@ const WEIGHT: i64 = 2;
 /// The plugin.
 pub(super) struct InterPodAffinity;
 
-/// A label of nodes and its value: what is near is where both are the same.
-type TopologyPair = (String, String);
+/// A topology key, and some pods by its domains.
+type Located = (String, Arc<DomainCounts>);
 
 /// What one cycle knows of the pods around.
-#[derive(Default)]
 struct Around {
-    /// Where existing pods want this one away.
-    repelled: HashSet<TopologyPair>,
-    /// Where the pods are that it wants to be away from.
-    avoided: HashSet<TopologyPair>,
-    /// For each term of required affinity its label, and where pods are that match all terms.
-    wanted: Vec<(String, HashSet<String>)>,
+    /// Existing pods that want this one away.
+    repelled: Vec<Located>,
+    /// The pods that it wants to be away from.
+    avoided: Vec<Located>,
+    /// For each term of required affinity, the pods that match all terms.
+    wanted: Vec<Located>,
     /// Whether the pod itself is what it wants to be near to: then it may be the first.
     is_own_kind: bool,
-    /// How well places are liked.
-    liked: HashMap<TopologyPair, i64>,
+    /// Pods that it would like to be near to, or with a weight below zero away from.
+    liked: Vec<(Located, i64)>,
 }
 
 impl Plugin for InterPodAffinity {
@@ -72,13 +71,8 @@ impl PreFilter for InterPodAffinity {
         pod: &PodInfo,
         cluster: &Cluster,
     ) -> Result<PreFiltered, Rejection> {
-        let mut around = Around { repelled: repelled(pod, cluster), ..Around::default() };
-        let (near, away) = (near(pod), pod.anti_affinity());
-        let wishes = !preferred(pod, true).is_empty() || !preferred(pod, false).is_empty();
-        if !near.is_empty() || !away.is_empty() || wishes {
-            around.look(pod, near, away, cluster);
-        }
-        let matters = !around.repelled.is_empty() || !near.is_empty() || !away.is_empty();
+        let around = Around::of(pod, cluster);
+        let matters = !around.repelled.is_empty() || !around.wanted.is_empty() || !around.avoided.is_empty();
         state.write(NAME, around);
         Ok(if matters { PreFiltered::Any } else { PreFiltered::Skip })
     }
@@ -110,8 +104,8 @@ impl PreScore for InterPodAffinity {
 impl Score for InterPodAffinity {
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let Some(around) = state.read::<Around>(NAME) else { return 0 };
-        let here = around.liked.iter().filter(|((key, value), _)| node.label(key) == Some(value.as_str()));
-        here.map(|(_, weight)| *weight).sum()
+        let here = |pods| i64::try_from(count_at(pods, node)).unwrap_or(0);
+        around.liked.iter().map(|(pods, weight)| here(pods) * weight).sum()
     }
 
     fn normalize(&self, scores: &mut [i64]) {
@@ -120,74 +114,40 @@ impl Score for InterPodAffinity {
 }
 
 impl Around {
-    /// Finds the pods that the terms of `pod` mean.
-    fn look(&mut self, pod: &PodInfo, near: &[PodAffinityTerm], away: &[PodAffinityTerm], cluster: &Cluster) {
-        self.wanted = near.iter().map(|term| (term.topology_key.clone(), HashSet::new())).collect();
-        self.is_own_kind = near.iter().all(|term| means(term, pod, pod, cluster));
-        for node in cluster.nodes_from(0) {
-            for other in node.pods() {
-                if !near.is_empty() && near.iter().all(|term| means(term, pod, other, cluster)) {
-                    for (key, values) in &mut self.wanted {
-                        values.extend(node.label(key).map(str::to_owned));
-                    }
-                }
-                let matching = away.iter().filter(|term| means(term, pod, other, cluster));
-                self.avoided.extend(matching.filter_map(|term| place(term, node)));
-                for (likes, sign) in [(true, 1), (false, -1)] {
-                    for wish in preferred(pod, likes) {
-                        if !means(&wish.pod_affinity_term, pod, other, cluster) {
-                            continue;
-                        }
-                        if let Some(place) = place(&wish.pod_affinity_term, node) {
-                            *self.liked.entry(place).or_default() += sign * i64::from(wish.weight);
-                        }
-                    }
-                }
-            }
+    fn of(pod: &PodInfo, cluster: &Cluster) -> Self {
+        let locate = |selectors, term: &PodAffinityTerm| {
+            let query = Query { selectors, topology_key: term.topology_key.clone(), eligible: None };
+            (term.topology_key.clone(), cluster.count_pods(query))
+        };
+        let of_term = |term| locate(vec![PodSelector::of_term(term, pod)], term);
+        let all_near: Vec<_> = near(pod).iter().map(|term| PodSelector::of_term(term, pod)).collect();
+        let wishes = [(true, 1), (false, -1)].into_iter().flat_map(|(likes, sign)| {
+            let wishes = preferred(pod, likes).iter();
+            wishes.map(move |wish| (&wish.pod_affinity_term, sign * i64::from(wish.weight)))
+        });
+        let liked = wishes.map(|(term, weight)| (of_term(term), weight));
+        Self {
+            repelled: cluster.repelling(pod),
+            avoided: pod.anti_affinity().iter().map(of_term).collect(),
+            wanted: near(pod).iter().map(|term| locate(all_near.clone(), term)).collect(),
+            is_own_kind: all_near.iter().all(|selector| cluster.selects(selector, pod)),
+            liked: liked.filter(|((_, counts), _)| !counts.is_empty()).collect(),
         }
     }
 
     fn is_near(&self, node: &NodeInfo) -> bool {
-        let is_there = |(key, values): &(String, HashSet<String>)| {
-            node.label(key).is_some_and(|value| values.contains(value))
-        };
-        let first = self.is_own_kind && self.wanted.iter().all(|(_, values)| values.is_empty());
-        first || self.wanted.iter().all(is_there)
+        let first = self.is_own_kind && self.wanted.iter().all(|(_, counts)| counts.is_empty());
+        first || self.wanted.iter().all(|pods| count_at(pods, node) > 0)
     }
 }
 
-/// The places from which existing pods keep this one away.
-fn repelled(pod: &PodInfo, cluster: &Cluster) -> HashSet<TopologyPair> {
-    let mut places = HashSet::new();
-    for (other, node) in cluster.repelling_pods() {
-        let terms = other.anti_affinity().iter().filter(|term| means(term, other, pod, cluster));
-        places.extend(terms.filter_map(|term| place(term, node)));
-    }
-    places
+fn has_any(all: &[Located], node: &NodeInfo) -> bool {
+    all.iter().any(|pods| count_at(pods, node) > 0)
 }
 
-fn has_any(places: &HashSet<TopologyPair>, node: &NodeInfo) -> bool {
-    places.iter().any(|(key, value)| node.label(key) == Some(value.as_str()))
-}
-
-fn place(term: &PodAffinityTerm, node: &NodeInfo) -> Option<TopologyPair> {
-    Some((term.topology_key.clone(), node.label(&term.topology_key)?.to_owned()))
-}
-
-/// Whether a term of `owner` means `other`. Without namespaces it is about the owner's own.
-fn means(term: &PodAffinityTerm, owner: &PodInfo, other: &PodInfo, cluster: &Cluster) -> bool {
-    let namespace = other.namespace();
-    let listed = term.namespaces.as_deref().unwrap_or_default();
-    let in_scope = match &term.namespace_selector {
-        None if listed.is_empty() => namespace == owner.namespace(),
-        None => listed.iter().any(|one| one == namespace),
-        Some(selector) => {
-            listed.iter().any(|one| one == namespace)
-                || selects(selector, cluster.namespace_labels(namespace))
-        }
-    };
-    let labels = other.pod.metadata.labels.as_ref();
-    in_scope && term.label_selector.as_ref().is_some_and(|selector| selects(selector, labels))
+/// How many of the pods are in the node's domain.
+fn count_at((key, counts): &Located, node: &NodeInfo) -> usize {
+    node.label(key).map_or(0, |domain| counts.get(domain))
 }
 
 fn near(pod: &PodInfo) -> &[PodAffinityTerm] {

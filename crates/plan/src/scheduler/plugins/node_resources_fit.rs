@@ -63,9 +63,10 @@ impl Score for NodeResourcesFit {
         let (has, used) = (node.allocatable(), node.usage());
         let cpu = share_left(has.milli_cpu, used.milli_cpu, pod.usage.milli_cpu);
         let memory = share_left(has.memory, used.memory, pod.usage.memory);
-        let known: Vec<i64> = [cpu, memory].into_iter().flatten().collect();
-        let count = i64::try_from(known.len()).unwrap_or(1).max(1);
-        known.iter().sum::<i64>() / count
+        match (cpu, memory) {
+            (Some(cpu), Some(memory)) => (cpu + memory) / 2,
+            (cpu, memory) => cpu.or(memory).unwrap_or(0),
+        }
     }
 }
 

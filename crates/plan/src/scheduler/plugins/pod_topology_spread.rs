@@ -2,12 +2,11 @@
 //! labelled with no more than `maxSkew` apart. `DoNotSchedule` keeps a pod waiting where it would
 //! tip the scales, `ScheduleAnyway` only prefers the lighter side.
 
-use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PodSpec, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{Affinity, PodSpec, TopologySpreadConstraint};
 
 use super::stretch;
-use crate::node_selector::matches_required;
 use crate::object::selects;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
@@ -16,7 +15,7 @@ use crate::scheduler::framework::{
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
-use crate::taint::tolerates;
+use crate::scheduler::topology::{DomainCounts, EligibleNodes, PodSelector, Query};
 
 const NAME: &str = "PodTopologySpread";
 const SKEW: &str = "node(s) didn't match pod topology spread constraints";
@@ -32,7 +31,7 @@ struct Spread {
     must: bool,
     max_skew: usize,
     /// Like pods by the value of the label.
-    counts: HashMap<String, usize>,
+    counts: Arc<DomainCounts>,
     /// The fewest in any place that counts.
     least: usize,
     /// 1 if the pod itself is one of those that are counted.
@@ -94,7 +93,7 @@ impl Filter for PodTopologySpread {
             let Some(value) = node.label(&spread.key) else {
                 return Err(Rejection::unresolvable(NAME, NO_LABEL));
             };
-            let here = spread.counts.get(value).copied().unwrap_or(0);
+            let here = spread.counts.get(value);
             if (here + spread.own).saturating_sub(spread.least) > spread.max_skew {
                 return Err(Rejection::new(NAME, SKEW));
             }
@@ -117,8 +116,8 @@ impl Score for PodTopologySpread {
         let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
         let around =
             spreads.iter().filter(|spread| !spread.must).map(|spread| match node.label(&spread.key) {
-                Some(value) => spread.counts.get(value).copied().unwrap_or(0),
-                None => spread.counts.values().sum::<usize>() + 1,
+                Some(value) => spread.counts.get(value),
+                None => spread.counts.total() + 1,
             });
         i64::try_from(around.sum::<usize>()).unwrap_or(i64::MAX)
     }
@@ -131,33 +130,18 @@ impl Score for PodTopologySpread {
 impl Spread {
     fn of(constraint: &TopologySpreadConstraint, pod: &PodInfo, cluster: &Cluster) -> Self {
         let must = constraint.when_unsatisfiable != "ScheduleAnyway";
-        let keys: HashSet<&str> = constraints(pod)
-            .iter()
-            .filter(|one| must && one.when_unsatisfiable != "ScheduleAnyway")
-            .map(|one| one.topology_key.as_str())
-            .collect();
-        let mut counts_by_value: HashMap<String, usize> = HashMap::new();
-        for node in cluster.nodes_from(0) {
-            let Some(value) = node.label(&constraint.topology_key) else { continue };
-            let labelled = keys.iter().all(|key| node.label(key).is_some());
-            if !labelled || !is_eligible(constraint, pod, node) {
-                continue;
-            }
-            let like = node.pods().filter(|other| counts(constraint, pod, other)).count();
-            *counts_by_value.entry(value.to_owned()).or_default() += like;
-        }
+        let like = cluster.count_pods(Query {
+            selectors: vec![PodSelector::in_namespace(pod.namespace(), constraint.label_selector.clone())],
+            topology_key: constraint.topology_key.clone(),
+            eligible: Some(eligible(constraint, pod, must)),
+        });
         let enough = constraint.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1);
-        let least = match counts_by_value.len() < enough {
-            // The missing places count as empty ones.
-            true => 0,
-            false => counts_by_value.values().copied().min().unwrap_or(0),
-        };
         Spread {
             key: constraint.topology_key.clone(),
             must,
             max_skew: usize::try_from(constraint.max_skew).unwrap_or(1),
-            counts: counts_by_value,
-            least,
+            least: like.least(enough),
+            counts: like,
             own: usize::from(counts(constraint, pod, pod)),
         }
     }
@@ -175,19 +159,22 @@ fn counts(constraint: &TopologySpreadConstraint, pod: &PodInfo, other: &PodInfo)
         && constraint.label_selector.as_ref().is_some_and(|wants| selects(wants, meta.labels.as_ref()))
 }
 
-/// Whether a node is one of those over which the pods are spread.
-fn is_eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> bool {
-    let none = PodSpec::default();
-    let spec = pod.spec().unwrap_or(&none);
-    let chosen = constraint.node_affinity_policy.as_deref() == Some("Ignore")
-        || node.node().is_some_and(|node| matches_required(spec, node));
-    let tolerated = constraint.node_taints_policy.as_deref() != Some("Honor")
-        || node
-            .taints()
-            .iter()
-            .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
-            .all(|taint| pod.tolerations().iter().any(|one| tolerates(one, taint)));
-    chosen && tolerated
+/// The nodes over which the pods are spread.
+fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, must: bool) -> EligibleNodes {
+    let binding = constraints(pod).iter().filter(|one| must && one.when_unsatisfiable != "ScheduleAnyway");
+    let spec = pod.spec().filter(|_| constraint.node_affinity_policy.as_deref() != Some("Ignore"));
+    // No more than what selects nodes, so that pods which differ otherwise share a count.
+    let affinity = spec.map(|spec| {
+        let node_affinity = spec.affinity.as_ref().and_then(|all| all.node_affinity.clone());
+        let affinity = Some(Affinity { node_affinity, ..Affinity::default() });
+        Box::new(PodSpec { node_selector: spec.node_selector.clone(), affinity, ..PodSpec::default() })
+    });
+    let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
+    EligibleNodes {
+        labels: binding.map(|one| one.topology_key.clone()).collect(),
+        affinity,
+        tolerations: honors_taints.then(|| pod.tolerations().to_vec()),
+    }
 }
 
 #[cfg(test)]
