@@ -165,6 +165,8 @@ pub struct Informer<K: Object> {
     store: Arc<Store>,
     resource: Arc<ApiResource>,
     shown: Filter<K>,
+    /// The index and its bucket, outside of which nothing is shown.
+    partition: Option<(&'static str, Arc<str>)>,
 }
 
 impl<K: Object> Clone for Informer<K> {
@@ -173,6 +175,7 @@ impl<K: Object> Clone for Informer<K> {
             store: Arc::clone(&self.store),
             resource: Arc::clone(&self.resource),
             shown: Arc::clone(&self.shown),
+            partition: self.partition.clone(),
         }
     }
 }
@@ -201,7 +204,7 @@ impl<K: Object> Informer<K> {
             None => Api::all_with(client.clone(), &*resource),
         };
         tokio::spawn(follow(api, config, Arc::clone(&store), Arc::clone(&resource), shutdown));
-        Informer { store, resource, shown: Arc::new(|_: &K| true) }
+        Informer { store, resource, shown: Arc::new(|_: &K| true), partition: None }
     }
 
     /// The same informer for somebody who is to see some of its objects only: those that `is_shown`
@@ -211,6 +214,16 @@ impl<K: Object> Informer<K> {
         let before = self.shown;
         let shown = Arc::new(move |object: &K| before(object) && is_shown(object));
         Informer { shown, ..self }
+    }
+
+    /// As [`Self::only`], for the objects whose `key` is `value`. Listing and following them costs nothing for
+    /// the others, so thousands may each have their part of one informer. It adds an index of that name.
+    #[must_use]
+    pub fn partition(self, index: &'static str, key: fn(&K) -> Option<&str>, value: &str) -> Self {
+        self.add_index(index, move |object| key(object).map(str::to_owned).into_iter().collect());
+        let value: Arc<str> = value.into();
+        let partition = Some((index, Arc::clone(&value)));
+        Informer { partition, ..self.only(move |object| key(object) == Some(&*value)) }
     }
 
     /// Waits until the store holds everything that existed when the informer started (or until
@@ -240,7 +253,10 @@ impl<K: Object> Informer<K> {
     /// Every object, ordered by namespace and name.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.all_typed(self.store.list())
+        match &self.partition {
+            Some((index, bucket)) => self.by_index(index, bucket),
+            None => self.all_typed(self.store.list()),
+        }
     }
 
     /// Every object of a namespace, ordered by name.
@@ -284,7 +300,11 @@ impl<K: Object> Informer<K> {
     /// Follows the store: first an [`Change::Added`] for everything in it, then each change.
     #[must_use]
     pub fn subscribe(&self) -> Subscription<K> {
-        Subscription::new(self.store.subscribe(), Arc::clone(&self.shown))
+        let pending = match &self.partition {
+            Some((index, bucket)) => self.store.subscribe_to(index, bucket),
+            None => self.store.subscribe(),
+        };
+        Subscription::new(pending, Arc::clone(&self.shown))
     }
 
     /// The greatest resourceVersion the store has taken in, as a number; servers that speak

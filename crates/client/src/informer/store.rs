@@ -95,9 +95,25 @@ struct Index {
     name: &'static str,
     keys: IndexKeys,
     buckets: HashMap<String, BTreeMap<ObjectKey, Held>>,
+    /// Those who follow one bucket only, and cost nothing when another one changes.
+    followers: HashMap<String, Vec<Weak<Pending>>>,
 }
 
 impl Index {
+    fn tell(&mut self, key: &Arc<ObjectKey>, old: Option<&Held>, new: Option<&Held>) {
+        if self.followers.is_empty() {
+            return;
+        }
+        let mut buckets: Vec<String> = old.into_iter().chain(new).flat_map(|it| (self.keys)(&**it)).collect();
+        buckets.sort_unstable();
+        buckets.dedup();
+        for bucket in buckets {
+            if let Some(followers) = self.followers.get_mut(&bucket) {
+                tell(followers, key, old, new);
+            }
+        }
+    }
+
     fn insert(&mut self, key: &ObjectKey, object: &Held) {
         for bucket in (self.keys)(&**object) {
             self.buckets.entry(bucket).or_default().insert(key.clone(), Arc::clone(object));
@@ -215,7 +231,10 @@ impl Store {
     pub(super) fn close(&self) {
         let mut state = self.state.write();
         state.closed = true;
-        for follower in state.followers.drain(..).filter_map(|weak| weak.upgrade()) {
+        let State { followers, indexes, .. } = &mut *state;
+        let of_buckets =
+            indexes.iter_mut().flat_map(|index| index.followers.drain()).flat_map(|(_, all)| all);
+        for follower in followers.drain(..).chain(of_buckets).filter_map(|weak| weak.upgrade()) {
             follower.close();
         }
         self.synced.send_replace(true);
@@ -259,7 +278,7 @@ impl Store {
         if state.indexes.iter().any(|index| index.name == name) {
             return;
         }
-        let mut index = Index { name, keys, buckets: HashMap::new() };
+        let mut index = Index { name, keys, buckets: HashMap::new(), followers: HashMap::new() };
         for (namespace, objects) in &state.objects {
             for (name, object) in objects {
                 index.insert(&ObjectKey::new(namespace, name), object);
@@ -290,6 +309,21 @@ impl Store {
         } else {
             state.followers.push(Arc::downgrade(&pending));
         }
+        pending
+    }
+
+    /// As [`Self::subscribe`], for the objects that are or were in one bucket of an index.
+    pub(super) fn subscribe_to(&self, index: &str, bucket: &str) -> Arc<Pending> {
+        let pending = Arc::new(Pending::new());
+        let mut state = self.state.write();
+        if state.closed {
+            pending.close();
+        }
+        let Some(index) = state.indexes.iter_mut().find(|it| it.name == index) else { return pending };
+        for (key, object) in index.buckets.get(bucket).into_iter().flatten() {
+            pending.push(Arc::new(key.clone()), None, Some(Arc::clone(object)));
+        }
+        index.followers.entry(bucket.to_owned()).or_default().push(Arc::downgrade(&pending));
         pending
     }
 }
@@ -327,12 +361,18 @@ impl State {
 
     fn tell(&mut self, key: &ObjectKey, old: Option<&Held>, new: Option<&Held>) {
         let key = Arc::new(key.clone());
-        self.followers.retain(|weak| {
-            let Some(follower) = weak.upgrade() else { return false };
-            follower.push(Arc::clone(&key), old.cloned(), new.cloned());
-            true
-        });
+        tell(&mut self.followers, &key, old, new);
+        self.indexes.iter_mut().for_each(|index| index.tell(&key, old, new));
     }
+}
+
+/// Hands a change to followers, and forgets those that are gone.
+fn tell(followers: &mut Vec<Weak<Pending>>, key: &Arc<ObjectKey>, old: Option<&Held>, new: Option<&Held>) {
+    followers.retain(|weak| {
+        let Some(follower) = weak.upgrade() else { return false };
+        follower.push(Arc::clone(key), old.cloned(), new.cloned());
+        true
+    });
 }
 
 fn revision_of(meta: &ObjectMeta) -> Option<u64> {

@@ -87,3 +87,27 @@ async fn who_is_to_see_some_objects_hears_of_no_other() {
     assert_eq!(told().await, "-b");
     stop.cancel();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_tells_what_enters_and_leaves_it() {
+    let api = FakeApi::default();
+    api.put("configmaps", map("a", json!({"side": "left"})));
+    api.put("configmaps", map("b", json!({"side": "right"})));
+    let stop = CancellationToken::new();
+    let maps = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
+    maps.synced().await;
+    let left = maps.partition("side", |map| Some(map.data.as_ref()?.get("side")?), "left");
+    let mut changes = left.subscribe();
+    let mut next = async || {
+        let change = changes.next().await?;
+        Some((matches!(change, Change::Added(_)), change.object().metadata.name.clone()?))
+    };
+    assert_eq!(next().await, Some((true, "a".to_owned())));
+    api.put("configmaps", map("b", json!({"side": "left"})));
+    assert_eq!(next().await, Some((true, "b".to_owned())));
+    api.put("configmaps", map("a", json!({"side": "right"})));
+    assert_eq!(next().await, Some((false, "a".to_owned())));
+    assert_eq!(left.len(), 1);
+    stop.cancel();
+    assert_eq!(next().await, None);
+}
