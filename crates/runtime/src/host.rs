@@ -79,6 +79,17 @@ impl Entry {
     }
 }
 
+/// Keeps the engine of this process, so that a runtime which starts later finds it made.
+pub struct WarmEngine(#[expect(dead_code, reason = "it is only kept")] Arc<Host>);
+
+/// Makes the engine ahead of the first runtime. It blocks for tens of milliseconds, in which its pool is mapped.
+///
+/// # Errors
+/// Those that the start of a runtime would have.
+pub fn warm_engine() -> Result<WarmEngine, HostError> {
+    Host::shared().map(WarmEngine)
+}
+
 /// The host of this process, while anybody uses it.
 static SHARED: Mutex<Weak<Host>> = Mutex::new(Weak::new());
 

@@ -81,6 +81,6 @@ mod workload;
 pub use ahead::{CompileError, compile};
 pub use compiler::compile_if_child;
 pub use functions::{FunctionError, Functions, Limits};
-pub use host::HostError;
+pub use host::{HostError, WarmEngine, warm_engine};
 pub use record::StateError;
 pub use server::{Config, Error, Service};
