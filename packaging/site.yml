@@ -24,6 +24,8 @@ nav:
   - Testing:
       - In CI: testing.md
       - With pytest: python.md
+      - Fake nodes: fake-nodes.md
+      - Faults, clock, snapshots: test-controls.md
   - Applications:
       - Languages: languages.md
       - What a program finds: guests.md

@@ -1,5 +1,7 @@
 //! Nodes that come back, are deleted behind their kubelet's back, or fall silent.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::{Cluster, eventually};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -90,21 +92,17 @@ spec:
 ",
         )
         .await?;
-    let unknown = async || {
-        eventually("the node to be unknown", || async {
-            let found = ready(&nodes.get("ghost").await?);
-            let (status, reason) = found.context("no condition")?;
-            ensure!(status == "Unknown" && reason == "NodeStatusUnknown", "{status} {reason}");
-            Ok(())
-        })
-        .await
-    };
-    // Its grace is nearly as long as one wait.
-    if unknown().await.is_err() {
-        unknown().await?;
-    }
+    eventually("the node to be unknown", || async {
+        // In steps: its grace begins when the controller has seen it.
+        cluster.controls().advance(Duration::from_secs(10)).await?;
+        let (status, reason) = ready(&nodes.get("ghost").await?).context("no condition")?;
+        ensure!(status == "Unknown" && reason == "NodeStatusUnknown", "{status} {reason}");
+        Ok(())
+    })
+    .await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("the pod to be told to leave", || async {
+        cluster.controls().advance(Duration::from_secs(1)).await?;
         let pod = pods.get_opt("haunted").await?;
         ensure!(pod.is_none_or(|pod| pod.metadata.deletion_timestamp.is_some()));
         Ok(())

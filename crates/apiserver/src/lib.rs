@@ -16,6 +16,7 @@
 //! | [`outbound`] | calls to webhooks, extension servers and kubelets |
 //! | [`resources`] | what is served, and the forms that objects have |
 //! | [`storage`] | objects as bytes, in the store and in the watch cache |
+//! | [`faults`], `clock` | what tests make go wrong, and the time that they move |
 //! | [`request`] | what a request asks for |
 //!
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and
@@ -31,7 +32,9 @@ mod aggregator;
 mod audit;
 mod authentication;
 mod authorization;
+mod clock;
 mod endpoints;
+pub mod faults;
 mod loopback;
 mod metrics;
 mod outbound;
@@ -44,3 +47,12 @@ mod storage;
 mod testing;
 
 pub use server::{Config, Error, Extension, Handle, Service, config, masters, name_server_ip};
+
+/// Where a server with [`faults`] resets a namespace.
+pub const RESET_PATH: &str = "/coracle/v1/reset";
+
+/// The prefix of the store's keys for the objects of a resource.
+#[must_use]
+pub fn key_prefix(group: &str, plural: &str) -> String {
+    storage::key::prefix(group, plural)
+}

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use coracle_clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -77,6 +78,7 @@ struct Note {
     reason: String,
     message: String,
     at: Timestamp,
+    instance: Arc<str>,
 }
 
 /// Records events in the name of one component. Cheap to clone.
@@ -85,6 +87,8 @@ pub struct Recorder {
     warnings: mpsc::Sender<Note>,
     others: mpsc::Sender<Note>,
     counters: Arc<Counters>,
+    instance: Arc<str>,
+    clock: Clock,
 }
 
 impl Recorder {
@@ -99,13 +103,30 @@ impl Recorder {
         let writer = Writer {
             client,
             component: component.to_owned(),
-            instance: instance.to_owned(),
             seen: Remembered::new(REMEMBERED_NOTES_MAX),
             rates: Remembered::new(REMEMBERED_OBJECTS_MAX),
             counters: Arc::clone(&counters),
         };
         tokio::spawn(writer.run(Queue { warnings: first, others: second }));
-        Recorder { warnings, others, counters }
+        Recorder { warnings, others, counters, instance: instance.into(), clock: Clock::default() }
+    }
+
+    /// The same recorder, with the times of this clock.
+    #[must_use]
+    pub fn with_clock(self, clock: Clock) -> Self {
+        Self { clock, ..self }
+    }
+
+    /// The clock of its events.
+    #[must_use]
+    pub fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    /// A recorder for another instance of the component, which shares this one's queue and rate.
+    #[must_use]
+    pub fn for_instance(&self, instance: &str) -> Self {
+        Self { instance: instance.into(), ..self.clone() }
     }
 
     /// Notes an event about `regarding`. Never blocks and never fails; see the module for what is
@@ -116,7 +137,8 @@ impl Recorder {
             kind,
             reason: reason.to_owned(),
             message: cut(message).to_owned(),
-            at: Timestamp::now(),
+            at: self.clock.now(),
+            instance: Arc::clone(&self.instance),
         };
         let queue = match kind {
             Type::Warning => &self.warnings,
@@ -276,7 +298,6 @@ struct Written {
 struct Writer {
     client: kube::Client,
     component: String,
-    instance: String,
     seen: Remembered<NoteKey, Option<Written>>,
     rates: Remembered<String, Bucket>,
     counters: Arc<Counters>,
@@ -397,10 +418,10 @@ impl Writer {
             last_timestamp: Some(Time(note.at)),
             source: Some(EventSource {
                 component: Some(self.component.clone()),
-                host: (!self.instance.is_empty()).then(|| self.instance.clone()),
+                host: (!note.instance.is_empty()).then(|| note.instance.to_string()),
             }),
             reporting_component: Some(self.component.clone()),
-            reporting_instance: Some(self.instance.clone()),
+            reporting_instance: Some(note.instance.to_string()),
             ..Event::default()
         }
     }
@@ -468,7 +489,13 @@ mod tests {
     async fn warnings_do_not_wait_for_the_rest() {
         let (warnings, first) = mpsc::channel(QUEUE_NOTES_MAX);
         let (others, second) = mpsc::channel(QUEUE_NOTES_MAX);
-        let recorder = Recorder { warnings, others, counters: Arc::default() };
+        let recorder = Recorder {
+            warnings,
+            others,
+            counters: Arc::default(),
+            instance: "".into(),
+            clock: Clock::default(),
+        };
         let mut queue = Queue { warnings: first, others: second };
         for n in 0..QUEUE_NOTES_MAX + 2 {
             recorder.event(&ObjectReference::default(), Type::Normal, "Scheduled", &n.to_string());

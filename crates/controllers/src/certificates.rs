@@ -23,6 +23,15 @@ pub(crate) struct Certificates {
     signer: Option<Signer>,
 }
 
+/// A signer whose certificates last their lifetime from now on by the cluster's clock. They begin by the machine's,
+/// which is what TLS checks.
+pub(crate) fn lasting(signer: Signer, clock: coracle_clock::Clock) -> Signer {
+    Arc::new(move |request, signing| {
+        let lifetime_s = signing.lifetime_s.saturating_add_unsigned(clock.offset().as_secs());
+        signer(request, &Signing { lifetime_s, ..*signing })
+    })
+}
+
 pub(crate) fn driver(
     client: &kube::Client,
     informers: &Informers,

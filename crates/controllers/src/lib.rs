@@ -49,6 +49,7 @@ use std::sync::Arc;
 
 use coracle_client::Informers;
 use coracle_client::driver::{Controller, Driver, Metrics};
+use coracle_clock::Clock;
 use coracle_plan::controllers::nodeipam::Range;
 use coracle_plan::controllers::nodelifecycle::Zones;
 use futures::FutureExt as _;
@@ -64,6 +65,7 @@ use certificatecopies::WantedCertificates;
 pub use certificates::Signer;
 pub use coracle_plan::controllers::certificates::Signing;
 pub use issuer::AcmeConfig;
+pub use nodelifecycle::LastHeard;
 pub use serviceaccounttoken::TokenSigner;
 
 /// What the controllers need to know about the cluster.
@@ -83,6 +85,10 @@ pub struct Config {
     pub token_signer: Option<TokenSigner>,
     /// Where certificates for Ingresses and Gateways are ordered; `None` orders none.
     pub acme: Option<AcmeConfig>,
+    /// The time that they plan by.
+    pub clock: Clock,
+    /// Where the clock can jump: knows which nodes were running in the time that was skipped.
+    pub last_heard: Option<LastHeard>,
 }
 
 impl fmt::Debug for Config {
@@ -161,8 +167,8 @@ impl Service {
     }
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Config { cluster_cidr, node_mask, load_balancer_range, root_ca_pem, signer, token_signer, acme } =
-            self.config;
+        let Config { cluster_cidr, node_mask, root_ca_pem, token_signer, acme, clock, .. } = self.config;
+        let signer = self.config.signer.map(|signer| certificates::lasting(signer, clock.clone()));
         if node_mask < cluster_cidr.prefix_len() || node_mask > 32 {
             return Err(Error::NodeMask { cluster: cluster_cidr, mask: node_mask });
         }
@@ -172,19 +178,24 @@ impl Service {
         self.handle.metrics.lock().clear();
         *self.handle.zones.lock() = Zones::default();
         let zones = Arc::clone(&self.handle.zones);
-        let mut group = Group { tasks: JoinSet::new(), stop, handle: self.handle };
+        let mut group = Group { tasks: JoinSet::new(), stop, handle: self.handle, clock: clock.clone() };
         let (client, informers) = (&self.client, &self.informers);
         group.start(namespace::driver(client, informers));
-        let issuers =
-            issuer::run(client.clone(), informers.clone(), (signer.clone(), root_ca_pem.clone()), acme);
+        let issuers = issuer::run(
+            client.clone(),
+            informers.clone(),
+            (signer.clone(), root_ca_pem.clone()),
+            acme,
+            clock.clone(),
+        );
         let ca_pem: Arc<str> = root_ca_pem.into();
         group.start(serviceaccount::driver(client, informers, Arc::clone(&ca_pem)));
         if let Some(signer) = token_signer {
             group.start(serviceaccounttoken::driver(client, informers, ca_pem, signer));
         }
         group.start(nodeipam::driver(client, informers, range));
-        group.start(nodelifecycle::driver(client, informers, zones));
-        group.start(podgc::driver(client, informers));
+        group.start(nodelifecycle::driver(client, informers, zones, (clock.clone(), self.config.last_heard)));
+        group.start(podgc::driver(client, informers, clock));
         group.start(deployment::driver(client, informers));
         group.start(replicaset::driver(client, informers));
         group.start(replicationcontroller::driver(client, informers));
@@ -204,7 +215,7 @@ impl Service {
         group.start(metricsapi::driver(client, informers));
         group.start(endpointslice::driver(client, informers));
         group.start(endpointslicemirroring::driver(client, informers));
-        group.start(loadbalancer::driver(client, informers, load_balancer_range));
+        group.start(loadbalancer::driver(client, informers, self.config.load_balancer_range));
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.start(ingress::class_driver(client, informers));
@@ -219,12 +230,13 @@ struct Group {
     tasks: JoinSet<()>,
     stop: CancellationToken,
     handle: Handle,
+    clock: Clock,
 }
 
 impl Group {
     fn start<C: Controller>(&mut self, driver: Driver<C>) {
         self.handle.metrics.lock().push((driver.name(), driver.metrics()));
-        self.tasks.spawn(driver.run(self.stop.clone()));
+        self.tasks.spawn(driver.clock(self.clock.clone()).run(self.stop.clone()));
     }
 
     /// Starts the controllers of the Gateway API, and then `issuers`, when a node runs a gateway.
@@ -248,7 +260,8 @@ impl Group {
         informers: Informers,
         mut wanted: WantedCertificates,
     ) {
-        let mut group = Group { tasks: JoinSet::new(), stop: self.stop.clone(), handle: self.handle.clone() };
+        let (stop, handle, clock) = (self.stop.clone(), self.handle.clone(), self.clock.clone());
+        let mut group = Group { tasks: JoinSet::new(), stop, handle, clock };
         self.tasks.spawn(async move {
             let mut ingresses = informers.get::<Ingress>().subscribe();
             let is_gateways =

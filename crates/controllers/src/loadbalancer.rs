@@ -39,6 +39,7 @@ pub(crate) fn driver(
         .watch(&balanced, |_, queue| queue.add(ALL))
         .watch(&nodes, |change, queue| match change {
             Change::Updated { old, new } if node_address(old) == node_address(new) => {}
+            Change::Added(node) | Change::Deleted(node) if node_address(node).is_none() => {}
             _ => queue.add(ALL),
         })
         .watch(&slices, move |change, queue| {

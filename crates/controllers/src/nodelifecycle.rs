@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::nodelifecycle::zones::{Outcome, REVIEW_AFTER};
 use coracle_plan::controllers::nodelifecycle::{self, Admission, Snapshot, Zones};
@@ -42,6 +43,9 @@ impl NodeRecord {
     }
 }
 
+/// From the name of a node and when it was last heard of, when it would have been had the clock not jumped.
+pub type LastHeard = Arc<dyn Fn(&str, Timestamp) -> Timestamp + Send + Sync>;
+
 type Memory = Arc<Mutex<HashMap<String, NodeRecord>>>;
 /// The zones of the nodes; metrics show them.
 pub(crate) type SharedZones = Arc<Mutex<Zones>>;
@@ -51,6 +55,8 @@ pub(crate) struct NodeLifecycle {
     pods: Informer<Pod>,
     memory: Memory,
     zones: SharedZones,
+    clock: Clock,
+    last_heard: Option<LastHeard>,
     /// The driver's queue, for nodes that a review concerns.
     queue: Arc<OnceLock<Queue<ObjectKey>>>,
 }
@@ -64,6 +70,7 @@ pub(crate) fn driver(
     client: &kube::Client,
     informers: &Informers,
     zones: SharedZones,
+    (clock, last_heard): (Clock, Option<LastHeard>),
 ) -> Driver<NodeLifecycle> {
     let nodes = informers.get::<Node>();
     let leases = informers.get::<Lease>();
@@ -76,9 +83,12 @@ pub(crate) fn driver(
         pods: pods.clone(),
         memory: Arc::clone(&memory),
         zones,
+        clock: clock.clone(),
+        last_heard,
         queue: Arc::clone(&queue),
     };
     let (by_lease, by_status, known) = (Arc::clone(&memory), memory, nodes.clone());
+    let lease_clock = clock.clone();
     let driver = Driver::new(client.clone(), controller);
     queue.get_or_init(|| driver.queue());
     driver
@@ -86,7 +96,7 @@ pub(crate) fn driver(
             let meta = &change.object().metadata;
             let renews = !matches!(change, Change::Deleted(_));
             if let (true, Some(LEASES), Some(name)) = (renews, meta.namespace.as_deref(), &meta.name) {
-                note(&by_lease, name);
+                note(&by_lease, name, lease_clock.now());
             }
         })
         .watch(&nodes, move |change, queue| {
@@ -95,10 +105,10 @@ pub(crate) fn driver(
             match change {
                 Change::Added(_) => {
                     by_status.lock().retain(|other, known| *other != name || known.gone.is_none());
-                    note(&by_status, &name);
+                    note(&by_status, &name, clock.now());
                 }
                 Change::Updated { old, new } if heartbeat(old) != heartbeat(new) => {
-                    note(&by_status, &name);
+                    note(&by_status, &name, clock.now());
                 }
                 Change::Updated { .. } => {}
                 Change::Deleted(_) => {
@@ -124,8 +134,7 @@ pub(crate) fn driver(
 }
 
 /// Remembers that a node was heard of just now.
-fn note(memory: &Memory, name: &str) {
-    let now = Timestamp::now();
+fn note(memory: &Memory, name: &str, now: Timestamp) {
     let mut memory = memory.lock();
     memory.entry(name.to_owned()).or_insert_with(|| NodeRecord::new(now)).heard_at = now;
 }
@@ -169,7 +178,7 @@ impl NodeLifecycle {
 
     /// Reviews all zones, and has the nodes looked at that wait for it.
     fn review(&self) {
-        let now = Timestamp::now();
+        let now = self.clock.now();
         let mut zones = self.zones.lock();
         match zones.review(&self.nodes.list(), now) {
             Outcome::Steady => {}
@@ -202,7 +211,7 @@ impl Controller for NodeLifecycle {
             return Ok(None);
         }
         let Some(node) = self.nodes.get_key(key) else { return Ok(self.removed(&key.name)) };
-        let now = Timestamp::now();
+        let now = self.clock.now();
         let taints: Vec<(String, Option<String>)> =
             no_execute(&node).into_iter().map(|taint| (taint.key.clone(), taint.value.clone())).collect();
         let mut memory = self.memory.lock();
@@ -214,6 +223,8 @@ impl Controller for NodeLifecycle {
         let is_new = !std::mem::replace(&mut known.is_met, true);
         let (heard_at, tainted_at) = (known.heard_at, known.tainted_at);
         drop(memory);
+        let heard_at =
+            self.last_heard.as_ref().map_or(heard_at, |last_heard| last_heard(&key.name, heard_at));
         let admission = self.zones.lock().admit(&node, now);
         let pods = self.pods.by_index(BY_NODE, &key.name);
         Ok(Some(Snapshot { node, is_new, is_gone: false, heard_at, tainted_at, admission, pods }))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::podgc::{self, Snapshot};
 use coracle_plan::scheduler::pod_info::node_name;
@@ -19,11 +20,12 @@ pub(crate) struct PodGarbage {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     client: kube::Client,
+    clock: Clock,
     /// Since when nodes with pods have been missing.
     missing: Mutex<HashMap<String, Timestamp>>,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<PodGarbage> {
+pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock) -> Driver<PodGarbage> {
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
     pods.add_index(BY_NODE, |pod| node_name(pod).map(str::to_owned).into_iter().collect());
@@ -31,6 +33,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Pod
         nodes: nodes.clone(),
         pods: pods.clone(),
         client: client.clone(),
+        clock,
         missing: Mutex::default(),
     };
     let known = nodes.clone();
@@ -69,7 +72,7 @@ impl Controller for PodGarbage {
             }
         };
         let pods = self.pods.by_index(BY_NODE, &key.name);
-        let now = Timestamp::now();
+        let now = self.clock.now();
         let missing_since = if node.is_none() && !pods.is_empty() {
             *self.missing.lock().entry(key.name.clone()).or_insert(now)
         } else {

@@ -305,8 +305,12 @@ async fn nodes() {
         (Put("pods", pod("bad")), &["bad"]),
         (Delete("pods", pod("bad")), &[]),
     ];
-    follows(|client, informers| nodelifecycle::driver(client, informers, Arc::default()), &objects, steps)
-        .await;
+    follows(
+        |client, informers| nodelifecycle::driver(client, informers, Arc::default(), Default::default()),
+        &objects,
+        steps,
+    )
+    .await;
 
     let out_of_service = tainted("bad", "node.kubernetes.io/out-of-service", "NoExecute");
     let steps: [(Step, &[&str]); 5] = [
@@ -316,7 +320,7 @@ async fn nodes() {
         (Put("pods", pod("unknown")), &["unknown"]),
         (Delete("nodes", named("one")), &["one"]),
     ];
-    follows(podgc::driver, &objects, steps).await;
+    follows(|client, informers| podgc::driver(client, informers, Default::default()), &objects, steps).await;
 
     let range = Range { cluster: "10.0.0.0/8".parse().unwrap(), node_mask: 24 };
     let with_range = || object("one", json!({ "spec": { "podCIDR": "10.0.0.0/24" } }));

@@ -23,7 +23,7 @@ use kube::{Api, Client};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use up::{Figures, Up, fsync_ms, medians};
+use up::{Figures, Up, fsync_ms, medians, number};
 
 /// How long an idle cluster is watched.
 const IDLE: Duration = Duration::from_secs(10);
@@ -102,10 +102,6 @@ async fn create_pods(kubeconfig: &Path) -> Vec<f64> {
     let watching = watch_ready(&pods, count, &version, || permits.add_permits(1));
     let (created, seen) = tokio::join!(creating, watching);
     created.into_iter().map(|(name, at)| (seen[&name] - at).as_secs_f64() * 1e3).collect()
-}
-
-fn number(variable: &str, default: usize) -> usize {
-    std::env::var(variable).map_or(default, |number| number.parse().unwrap())
 }
 
 async fn create(client: &Client, name: &str) -> (String, Instant) {

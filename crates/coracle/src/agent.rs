@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Informers};
+use coracle_clock::Clock;
 use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
@@ -80,6 +81,16 @@ impl Agent {
     /// # Errors
     /// Names the part that did not start, and why.
     pub async fn start(config: AgentConfig, clients: AgentClients, images: Puller) -> Result<Self> {
+        Self::start_with_clock(config, clients, images, Clock::default()).await
+    }
+
+    /// As [`Agent::start`], for a node whose cluster has a clock of its own.
+    pub(crate) async fn start_with_clock(
+        config: AgentConfig,
+        clients: AgentClients,
+        images: Puller,
+        clock: Clock,
+    ) -> Result<Self> {
         crate::datadir::make_private(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
@@ -112,6 +123,7 @@ impl Agent {
             runtime,
             other_metrics: Some(Arc::new(move |into| metrics.render_metrics(into))),
             informers: clients.kubelet_informers,
+            clock,
             ..kubelet_config(&config, &socket, tunnel_address)?
         };
         let kubelet = coracle_kubelet::Service::new(kubelet, clients.node)?;
@@ -152,6 +164,14 @@ impl Agent {
             error = self.runtime_tasks.first_end() => error,
         };
         error.context(format!("node {}", self.node_name))
+    }
+
+    /// Ends as a machine that loses power: the kubelet first, so that it reports nothing of it.
+    pub(crate) async fn kill(self) {
+        self.tasks.abort().await;
+        self.stop.cancel();
+        self.runtime_stop.cancel();
+        self.runtime_tasks.finish(crate::tasks::stop_deadline()).await;
     }
 
     /// Stops kubelet, proxy and gateway, then the guests; what still runs at `deadline` is dropped.

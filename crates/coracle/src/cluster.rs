@@ -2,13 +2,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_api::user::UserInfo;
 use coracle_client::ApiServers;
-use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
+use coracle_clock::Clock;
+use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all, select_all};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -19,18 +21,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
 use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
+use crate::controls::TestTools;
 use crate::datadir::{DataDir, make_private};
 use crate::images::{open_ephemeral_images, open_images, puller, pulls};
 use crate::joining::NodeIdentity;
 use crate::masters::{Invitation, Masters, PeerAddress, Record};
+use crate::nodes::{RealNode, Switch, Switches, run_fake, run_real};
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 use crate::server::{Server, ServerConfig, agent};
+use crate::snapshot::{Files, Snapshot};
 use crate::store::Datastore;
-use crate::tasks::stop_deadline;
+use crate::tasks::{Tasks, stop_deadline};
 
-/// What masters have of the time to stop, however long guests take.
-const MASTERS_SHARE: Duration = Duration::from_secs(1);
+/// Fake nodes that start at a time. More would only wait in the API server, each with the memory of a request.
+const FAKE_STARTS_MAX: usize = 64;
 
 /// What a cluster is told.
 #[derive(Debug, Clone)]
@@ -47,6 +52,12 @@ pub struct ClusterConfig {
     pub servers: u16,
     /// Number of workers.
     pub agents: u16,
+    /// Number of nodes whose runtime only pretends.
+    pub fake_nodes: u16,
+    /// What these are like.
+    pub fake_spec: FakeSpec,
+    /// The snapshot that an ephemeral cluster starts from.
+    pub snapshot: Option<PathBuf>,
     /// Address of the first worker; the others take the following ones.
     pub node_ip: Ipv4Addr,
     /// The external etcd to use in place of the embedded store.
@@ -74,6 +85,9 @@ impl Default for ClusterConfig {
             port: 6443,
             servers: 1,
             agents: 1,
+            fake_nodes: 0,
+            fake_spec: FakeSpec::default(),
+            snapshot: None,
             node_ip: Ipv4Addr::LOCALHOST,
             datastore: None,
             security: SecurityArgs::default(),
@@ -91,7 +105,12 @@ impl Default for ClusterConfig {
 pub struct Cluster {
     /// At least one; workers act through the first.
     servers: Vec<Server>,
-    agents: Vec<Agent>,
+    nodes: Tasks,
+    nodes_stop: CancellationToken,
+    switches: Switches,
+    clock: Clock,
+    /// Of the first node, as it was first started.
+    node_ports: Option<watch::Receiver<NodePortStates>>,
     renewals_stop: CancellationToken,
     images: coracle_images::Puller,
     image_pulls: ImagePulls,
@@ -109,22 +128,40 @@ impl Cluster {
     /// # Errors
     /// Names the part that did not start, and why. What had started is stopped.
     pub async fn start(config: ClusterConfig, progress: Progress) -> Result<Self> {
+        // Beside the start of the masters. A failure shows when the first node starts.
+        let _engine = (config.agents > 0).then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), _) => DataDir::open(path)?,
             (None, true) => DataDir::temporary()?,
             (None, false) => bail!("a cluster that keeps its state needs a data directory"),
         };
+        if config.snapshot.is_some() && (!config.ephemeral || config.datastore.is_some()) {
+            bail!("only an ephemeral cluster with a store of its own starts from a snapshot");
+        }
+        if config.fake_nodes > FAKE_NODES_MAX {
+            bail!("a cluster has at most {FAKE_NODES_MAX} fake nodes");
+        }
+        let origin = config.snapshot.as_deref().map(Snapshot::open).transpose()?;
+        origin.iter().try_for_each(|snapshot| snapshot.restore_files(dir.path()))?;
         let images_dir = dir.path().join("images");
         let images = if config.ephemeral {
             open_ephemeral_images(&images_dir)?
         } else {
             open_images(Some(&images_dir))?
         };
+        let files = Files { dir: dir.path().to_owned(), images: images.clone() };
+        let tools = config.ephemeral.then(|| TestTools::new(files, origin, config.fake_nodes)).transpose()?;
+        let (clock, switches) =
+            tools.as_ref().map(|it| (it.clock.clone(), it.switches.clone())).unwrap_or_default();
         let images = puller(images, dir.path());
-        let servers = start_servers(&config, &dir, progress).await?;
+        let servers = start_servers(&config, &dir, tools, progress).await?;
         let mut cluster = Self {
             servers,
-            agents: Vec::new(),
+            nodes: Tasks::default(),
+            nodes_stop: CancellationToken::new(),
+            switches,
+            clock,
+            node_ports: None,
             renewals_stop: CancellationToken::new(),
             images,
             image_pulls: pulls(dir.path()),
@@ -133,7 +170,7 @@ impl Cluster {
             gateway: config.gateway.clone(),
             dir,
         };
-        match cluster.bring_up(config.agents, progress).await {
+        match cluster.bring_up(&config, progress).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
                 cluster.stop().await;
@@ -189,7 +226,7 @@ impl Cluster {
     /// Address of the first node, and which node ports are open there; none without nodes.
     #[must_use]
     pub fn node_ports(&self) -> Option<(Ipv4Addr, watch::Receiver<NodePortStates>)> {
-        Some((self.node_ip(0), self.agents.first()?.node_port_states()?))
+        Some((self.node_ip(0), self.node_ports.clone()?))
     }
 
     /// Imports a module or component under a name that every node can run.
@@ -204,7 +241,7 @@ impl Cluster {
     /// Waits until a component ends although nobody told it to.
     pub async fn failed(&mut self) -> anyhow::Error {
         let masters = self.servers.iter_mut().map(|s| Box::pin(s.failed()) as BoxFuture<'_, _>);
-        let nodes = self.agents.iter_mut().map(|a| Box::pin(a.failed()) as BoxFuture<'_, _>);
+        let nodes = [Box::pin(self.nodes.first_end()) as BoxFuture<'_, _>];
         let (error, ..) = select_all(masters.chain(nodes)).await;
         error
     }
@@ -212,9 +249,8 @@ impl Cluster {
     /// Stops guests, nodes, and then master after master.
     pub async fn stop(self) {
         let deadline = stop_deadline() + self.settings.shutdown_grace;
-        // Masters still have a moment when guests take all the time there is.
-        let guests = deadline - MASTERS_SHARE;
-        join_all(self.agents.into_iter().map(|agent| agent.stop(guests))).await;
+        self.nodes_stop.cancel();
+        self.nodes.finish(deadline).await;
         self.renewals_stop.cancel();
         for server in self.servers.into_iter().rev() {
             server.stop(deadline).await;
@@ -222,32 +258,58 @@ impl Cluster {
         drop(self.dir);
     }
 
-    async fn bring_up(&mut self, agents: u16, progress: Progress) -> Result<()> {
-        if agents == 0 {
-            let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
-            let there = |a: Option<&ServiceAccount>| a.is_some();
-            let furnished = await_condition(accounts, "default", there);
-            let furnished = async { furnished.await.context("waiting for the default ServiceAccount") };
-            return self.unless_failed(furnished).await;
-        }
+    async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
         let no_groups: [&str; 0] = [];
         let user = UserInfo::new("system:kube-proxy", no_groups);
         let proxy = self.server().client(user, &agent("proxy"));
-        let mut renewals = Renewals::default();
-        for index in 0..u32::from(agents) {
-            let started = self.start_agent(index, proxy.clone(), &mut renewals).await?;
-            self.agents.push(started);
+        let (mut renewals, mut switches) = (Renewals::default(), Vec::new());
+        for index in 0..u32::from(config.agents) {
+            switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.done("nodes are started");
         // Their own word counts: what the API server has may be that of an earlier run.
-        let ready = join_all(self.agents.iter().map(Agent::ready));
+        let ready = join_all(switches.iter().map(Switch::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
+        if config.fake_nodes > 0 {
+            self.start_fake_nodes(config).await?;
+        }
+        if config.agents == 0 {
+            // A real node is Ready by a controller's work; without one nothing says yet that they run.
+            let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
+            let furnished =
+                await_condition(accounts, "default", |account: Option<&ServiceAccount>| account.is_some());
+            self.unless_failed(async { furnished.await.context("waiting for the default ServiceAccount") })
+                .await?;
+        }
         progress.done("nodes are Ready");
         Ok(())
     }
 
-    async fn start_agent(&self, index: u32, proxy: kube::Client, renewals: &mut Renewals) -> Result<Agent> {
+    async fn start_fake_nodes(&mut self, config: &ClusterConfig) -> Result<()> {
+        let user = UserInfo::new("system:kube-fake-nodes", [UserInfo::MASTERS]);
+        let (client, informers) =
+            (self.server().client(user, &agent("kubelet")), self.server().informers().clone());
+        let nodes = Arc::new(FakeNodes::new(config.fake_spec.clone(), client, informers, self.clock.clone()));
+        let mut starting = futures::stream::FuturesUnordered::new();
+        for index in 0..config.fake_nodes {
+            if starting.len() >= FAKE_STARTS_MAX {
+                self.unless_failed(async { Ok(starting.next().await) }).await?;
+            }
+            let switch = self.switches.add(FakeNodes::name(index));
+            let life = (self.clock.clone(), self.nodes_stop.child_token());
+            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, switch.clone(), life));
+            starting.push(async move { switch.started().await });
+        }
+        self.unless_failed(async { Ok(starting.count().await) }).await
+    }
+
+    async fn start_agent(
+        &mut self,
+        index: u32,
+        proxy: kube::Client,
+        renewals: &mut Renewals,
+    ) -> Result<Switch> {
         let node_name = format!("node-{}", index + 1);
         let node_ip = IpAddr::V4(self.node_ip(index));
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
@@ -272,7 +334,24 @@ impl Cluster {
             proxy_informers: informers.clone(),
             kubelet_informers: Some(NodeInformers::shared(informers, &config.node_name)),
         };
-        Agent::start(config, clients, self.images.clone()).await
+        let (switch, images, clock) =
+            (self.switches.add(config.node_name.clone()), self.images.clone(), self.clock.clone());
+        let node = RealNode {
+            start: Box::new(move || {
+                Box::pin(Agent::start_with_clock(
+                    config.clone(),
+                    clients.clone(),
+                    images.clone(),
+                    clock.clone(),
+                ))
+            }),
+            shutdown_grace: self.settings.shutdown_grace,
+        };
+        let started = (node.start)().await?;
+        self.node_ports = self.node_ports.take().or_else(|| started.node_port_states());
+        let life = (self.clock.clone(), self.nodes_stop.clone());
+        self.nodes.spawn("a node", run_real(started, node, switch.clone(), life));
+        Ok(switch)
     }
 
     /// Waits for `condition`, but not for a cluster that fell over meanwhile.
@@ -286,7 +365,12 @@ impl Cluster {
 
 /// Starts the masters. Those that have been members before start together, since none of them
 /// can do without a majority; new ones are let in one after the other.
-async fn start_servers(config: &ClusterConfig, dir: &DataDir, progress: Progress) -> Result<Vec<Server>> {
+async fn start_servers(
+    config: &ClusterConfig,
+    dir: &DataDir,
+    tools: Option<TestTools>,
+    progress: Progress,
+) -> Result<Vec<Server>> {
     let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
     let server = |index: u16, masters: Masters| ServerConfig {
         dir: master_dir(dir.path(), index),
@@ -302,6 +386,7 @@ async fn start_servers(config: &ClusterConfig, dir: &DataDir, progress: Progress
         security: config.security.clone(),
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
+        test_tools: tools.clone(),
         // A port is one master's; the API server's own serves images everywhere.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),

@@ -21,12 +21,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
+use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
 use crate::masters::{Admission, Masters, Membership, claim_fabric_ip};
 use crate::policies::Policies;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
+use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
 
@@ -70,9 +72,16 @@ pub struct ServerConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// Where certificates for routes come from.
     pub acme: AcmeArgs,
+    /// What tests control; only an ephemeral cluster has it.
+    pub test_tools: Option<TestTools>,
 }
 
 impl ServerConfig {
+    /// The snapshot that this master starts from. One that joins gets the state from the others.
+    fn origin(&self) -> Option<&Snapshot> {
+        self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.masters, Masters::Join(..)))
+    }
+
     /// The address that others are told.
     fn advertise(&self) -> IpAddr {
         self.advertise.unwrap_or_else(|| reachable(self.listen).ip())
@@ -112,8 +121,9 @@ impl Server {
         let persistent = (!config.ephemeral).then_some(dir.as_path());
         let shares_store = config.datastore.is_some();
         let (name, masters) = (&config.name, &config.masters);
+        let keys = config.origin().map(Snapshot::keys);
         let mut membership =
-            Membership::settle(&dir, config.ephemeral, name, masters, shares_store, progress).await?;
+            Membership::settle(&dir, config.ephemeral, name, masters, shares_store, keys, progress).await?;
         let pki = membership.pki.clone();
         let has_peers = membership.peers.is_some();
         let store = match &config.datastore {
@@ -141,6 +151,9 @@ impl Server {
         let controllers = coracle_controllers::Handle::default();
         let mut renewals = std::mem::take(&mut membership.renewals);
         let api_config = async {
+            if let Some(snapshot) = config.origin() {
+                snapshot.restore_store(&*store.kv()).await?;
+            }
             let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.owner()).await?;
             let mut api = api_config(&config, &pki, fabric_ip, &store, admission.clone(), &mut renewals)?;
             let shown = controllers.clone();
@@ -198,13 +211,7 @@ impl Server {
             stop,
         };
         if config.controllers {
-            server.start_controllers(
-                &own_identity(persistent)?,
-                token_signer,
-                config.load_balancer_range,
-                acme,
-                controllers,
-            );
+            server.start_controllers(&own_identity(persistent)?, token_signer, &config, acme, controllers);
         }
         Ok(server)
     }
@@ -299,18 +306,21 @@ impl Server {
         &mut self,
         identity: &str,
         token_signer: TokenSigner,
-        load_balancer_range: Option<Ipv4Net>,
+        config: &ServerConfig,
         acme: Option<coracle_controllers::AcmeConfig>,
         shown_in: coracle_controllers::Handle,
     ) {
         let informers = self.informers.clone();
         let controllers = self.client(manager(), &agent("controller-manager"));
-        let pki = self.pki.clone();
+        let (pki, tools) = (self.pki.clone(), config.test_tools.as_ref());
+        let clock = tools.map(|tools| tools.clock.clone()).unwrap_or_default();
         let config = coracle_controllers::Config {
             signer: Some(Arc::new(move |request, signing| sign(&pki, request, signing))),
             token_signer: Some(token_signer),
-            load_balancer_range,
+            load_balancer_range: config.load_balancer_range,
             acme,
+            clock: clock.clone(),
+            last_heard: tools.map(TestTools::last_heard),
             ..controllers_config(self.pki.ca_pem())
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
@@ -319,7 +329,7 @@ impl Server {
         self.elect("kube-controller-manager", controllers, identity, work);
 
         let scheduler = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), &agent("scheduler"));
-        let config = coracle_scheduler::Config::default();
+        let config = coracle_scheduler::Config { clock, ..Default::default() };
         let service = coracle_scheduler::Service::new(config, scheduler.clone(), informers);
         self.elect("kube-scheduler", scheduler, identity, move |stop| service.clone().run(stop));
     }
@@ -380,6 +390,8 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
         signer: None,
         token_signer: None,
         acme: None,
+        clock: Default::default(),
+        last_heard: None,
     }
 }
 
@@ -472,7 +484,9 @@ fn api_config(
         node_ports: 30_000..=32_767,
         compact_every: store.is_external().then_some(COMPACT_EVERY),
         limits: coracle_apiserver::config::Limits::default(),
-        extension: admission.map(|admission| admission as Arc<dyn Extension>),
+        extensions: admission.map(|admission| admission as Arc<dyn Extension>).into_iter().collect(),
+        clock: Default::default(),
+        faults: None,
         mount: Some(mount),
         mount_listen: config.registry.registry_port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         other_metrics: None,
@@ -484,6 +498,10 @@ fn api_config(
         encryption: Encryption::default(),
         audit: None,
     };
+    if let Some(tools) = &config.test_tools {
+        (api.clock, api.faults) = (tools.clock.clone(), Some(tools.faults.clone()));
+        api.extensions.extend(tools.extensions(&store.kv(), pki));
+    }
     config.security.apply(&mut api, pki, store.is_external())?;
     Ok(api)
 }

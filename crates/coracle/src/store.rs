@@ -12,6 +12,9 @@ use crate::masters::{self, Membership};
 use crate::progress::Progress;
 use crate::server::ServerConfig;
 
+/// The page cache of a store in memory, where each page is a second copy.
+const MEMORY_CACHE_BYTES: usize = 4 << 20;
+
 /// Where an external etcd is, and how to prove oneself to it.
 #[derive(Debug, Clone)]
 pub struct Datastore {
@@ -88,7 +91,11 @@ impl Store {
     ) -> Result<Self> {
         let mut config = EmbeddedConfig::new(dir.map(|d| d.join("store")));
         config.quota_bytes = server.quota_bytes;
-        config.auto_compaction = Some(AutoCompaction::Period(COMPACT_EVERY));
+        let history = server.test_tools.as_ref().map_or(COMPACT_EVERY, |tools| tools.history);
+        config.auto_compaction = Some(AutoCompaction::Period(history));
+        if dir.is_none() {
+            config.cache_bytes = MEMORY_CACHE_BYTES;
+        }
         config.client_urls = server.etcd_listen.and_then(|listen| listen.url()).into_iter().collect();
         let mut address = None;
         if let Some(record) = &membership.record {

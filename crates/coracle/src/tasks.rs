@@ -44,6 +44,11 @@ impl Tasks {
         }
     }
 
+    /// Drops all components wherever they are.
+    pub async fn abort(mut self) {
+        self.set.shutdown().await;
+    }
+
     /// Waits for all components, which were told to stop, until `deadline`; what still runs
     /// then is dropped. Errors are logged.
     pub async fn finish(mut self, deadline: Instant) {

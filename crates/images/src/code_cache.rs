@@ -95,6 +95,23 @@ impl CodeCache {
         Ok(())
     }
 
+    /// Gives `other` the authentic code that it lacks, of the modules that are `wanted`, for every engine.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn copy_to(&self, other: &Self, wanted: impl Fn(&Digest) -> bool) -> Result<(), DiskError> {
+        let (Some(from), Some(to)) = (&self.disk, &other.disk) else { return Ok(()) };
+        for (module, target) in from.files().iter().filter_map(|(path, _)| of_path(path)) {
+            if wanted(&module)
+                && !to.path(&module, &target).exists()
+                && let Some(code) = self.get(&module, &target)
+            {
+                other.put(&module, &target, &code)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Drops the code of a module for every engine.
     pub fn remove(&self, module: &Digest) {
         let Some(disk) = &self.disk else {
@@ -108,6 +125,14 @@ impl CodeCache {
             }
         }
     }
+}
+
+/// What a file's name says.
+fn of_path(path: &Path) -> Option<(Digest, Target)> {
+    let (module, rest) = path.file_name()?.to_str()?.split_once('-')?;
+    let (processor, engine) = rest.rsplit_once('-')?;
+    let digest = |hex: &str| format!("sha256:{hex}").parse().ok();
+    Some((digest(module)?, Target { processor: processor.to_owned(), engine: digest(engine)? }))
 }
 
 impl OnDisk {

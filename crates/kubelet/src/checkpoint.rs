@@ -18,7 +18,7 @@ const POD_CIDR: &str = "pod-cidr.json";
 
 /// Keeps a pod, whose JSON this is, as the API server has it.
 pub(crate) fn save_pod(config: &Config, uid: &str, json: &str) {
-    if is_inside(uid) {
+    if config.has_machine() && is_inside(uid) {
         disk::save(&config.pod_dir(uid).join(POD), json.as_bytes());
     }
 }
@@ -36,7 +36,7 @@ pub(crate) fn save_environment(
     container: &str,
     environment: &[(String, String)],
 ) {
-    if is_inside(uid) && is_inside(container) {
+    if config.has_machine() && is_inside(uid) && is_inside(container) {
         disk::save_json(&config.pod_dir(uid).join(environment_file(container)), &environment);
     }
 }
@@ -49,7 +49,9 @@ pub(crate) fn environment(config: &Config, uid: &str, container: &str) -> Option
 
 /// Keeps the range of the pods' addresses.
 pub(crate) fn save_pod_cidr(config: &Config, cidr: &str) {
-    disk::save_json(&config.state_dir.join(POD_CIDR), &cidr);
+    if config.has_machine() {
+        disk::save_json(&config.state_dir.join(POD_CIDR), &cidr);
+    }
 }
 
 /// The range of the pods' addresses, if this node ever had one.

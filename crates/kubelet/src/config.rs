@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::quantity::Quantity;
+use coracle_clock::Clock;
 use coracle_cri::Services;
 use coracle_plan::kubelet::{eviction, image_gc, log_rotation};
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};
 
+use crate::fake::FakeNode;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 
@@ -60,6 +62,10 @@ pub struct Config {
     pub labels: BTreeMap<String, String>,
     /// Appends to `/metrics` what the node's other components count.
     pub other_metrics: Option<OtherMetrics>,
+    /// The time of statuses, deadlines and back-offs. Logs, tokens and statistics have the machine's.
+    pub clock: Clock,
+    /// Set by [`FakeNodes`](crate::FakeNodes): the node has no machine, so no file is read or written for it.
+    pub fake: Option<FakeNode>,
 }
 
 /// Appends metrics in the text format of Prometheus.
@@ -161,11 +167,18 @@ impl Default for Config {
             settings: Settings::default(),
             labels: BTreeMap::new(),
             other_metrics: None,
+            clock: Clock::default(),
+            fake: None,
         }
     }
 }
 
 impl Config {
+    /// Whether the node has a machine, with a disk and a network.
+    pub(crate) fn has_machine(&self) -> bool {
+        self.fake.is_none()
+    }
+
     /// Where the directories of all pods are.
     pub(crate) fn pods_dir(&self) -> PathBuf {
         self.state_dir.join("pods")

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 
+use coracle_clock::Clock;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{HOST_ALIASES, HOSTNAMES, LASTING_FILES};
 use coracle_plan::kubelet::admission::dotted_sysctl;
@@ -22,7 +23,8 @@ const POD_NAME: &str = "io.kubernetes.pod.name";
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
+/// The annotation by which a container is known to be of an earlier specification.
+pub(crate) const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 const CONTAINER_PORTS: &str = "io.kubernetes.container.ports";
 const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
@@ -176,7 +178,7 @@ pub(crate) fn log_path(container: &str, attempt: u32) -> String {
 }
 
 /// What the runtime's status of a sandbox says.
-pub(crate) fn sandbox(status: &cri::PodSandboxStatus) -> Sandbox {
+pub(crate) fn sandbox(status: &cri::PodSandboxStatus, clock: &Clock) -> Sandbox {
     let network = status.network.as_ref();
     let main = network.map(|n| n.ip.clone()).filter(|ip| !ip.is_empty());
     let more = network.map(|n| n.additional_ips.as_slice()).unwrap_or_default();
@@ -184,13 +186,13 @@ pub(crate) fn sandbox(status: &cri::PodSandboxStatus) -> Sandbox {
         id: status.id.clone(),
         attempt: status.metadata.as_ref().map_or(0, |m| m.attempt),
         ready: status.state() == cri::PodSandboxState::SandboxReady,
-        created_at: nanos(status.created_at).unwrap_or(Timestamp::UNIX_EPOCH),
+        created_at: nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
         ips: main.into_iter().chain(more.iter().map(|ip| ip.ip.clone())).collect(),
     }
 }
 
 /// What the runtime's status of a container in `sandbox_id` says.
-pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str) -> ContainerRecord {
+pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str, clock: &Clock) -> ContainerRecord {
     let annotation = |key: &str| status.annotations.get(key).cloned();
     let image = status.image.as_ref();
     let user_image = image.map(|i| i.user_specified_image.clone()).filter(|i| !i.is_empty());
@@ -209,9 +211,9 @@ pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str) -> Contain
             .or_else(|| metadata.map(|m| m.attempt))
             .unwrap_or(0),
         state: phase(status.state()),
-        created_at: nanos(status.created_at).unwrap_or(Timestamp::UNIX_EPOCH),
-        started_at: nanos(status.started_at),
-        finished_at: nanos(status.finished_at),
+        created_at: nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
+        started_at: nanos(status.started_at, clock),
+        finished_at: nanos(status.finished_at, clock),
         exit_code: status.exit_code,
         reason: status.reason.clone(),
         message: status.message.clone(),
@@ -243,9 +245,9 @@ fn pod_labels(id: &PodId) -> [(String, String); 3] {
     ]
 }
 
-/// A time in nanoseconds since 1970; 0 means that it has not come.
-fn nanos(value: i64) -> Option<Timestamp> {
-    (value > 0).then(|| Timestamp::from_nanosecond(i128::from(value)).ok()).flatten()
+/// The cluster's time for the machine's in nanoseconds since 1970; 0 means that it has not come.
+fn nanos(value: i64, clock: &Clock) -> Option<Timestamp> {
+    (value > 0).then(|| Timestamp::from_nanosecond(i128::from(value)).ok()).flatten().map(|at| clock.at(at))
 }
 
 fn port_mappings(spec: &PodSpec) -> Vec<cri::PortMapping> {
@@ -366,7 +368,7 @@ mod tests {
             image: config.image.clone(),
             ..Default::default()
         };
-        let record = record(&status, "s");
+        let record = record(&status, "s", &Clock::default());
         assert_eq!((record.name.as_str(), record.attempt), ("c", 3));
         assert_eq!(record.hash, spec_hash(&spec.containers[0]));
         assert_eq!(record.image, "i");

@@ -81,25 +81,32 @@ type Result<T> = std::result::Result<T, CallError>;
 pub(crate) struct Runtime {
     runtime: Arc<coracle_cri::Runtime>,
     images: Arc<coracle_cri::Images>,
-    network: NodeNetworkClient<Channel>,
+    network: Arc<NodeNetworkClient<Channel>>,
     making: Arc<Semaphore>,
     pulling: Arc<Semaphore>,
+    has_machine: bool,
 }
 
 impl Runtime {
-    pub(crate) fn new(services: Services) -> Self {
+    pub(crate) fn new(services: Services, has_machine: bool) -> Self {
         Self {
             runtime: services.runtime,
             images: services.images,
-            network: NodeNetworkClient::new(services.network),
+            network: Arc::new(NodeNetworkClient::new(services.network)),
             making: Arc::new(Semaphore::new(MAKING_MAX)),
             pulling: Arc::new(Semaphore::new(PULLING_MAX)),
+            has_machine,
         }
+    }
+
+    /// Whether its containers can be dialled; those of a fake node cannot.
+    pub(crate) fn has_machine(&self) -> bool {
+        self.has_machine
     }
 
     /// The node network API on the same socket; other runtimes do not offer it.
     pub(crate) fn network(&self) -> NodeNetworkClient<Channel> {
-        self.network.clone()
+        (*self.network).clone()
     }
 
     pub(crate) async fn version(&self) -> Result<cri::VersionResponse> {

@@ -45,6 +45,9 @@ pub(crate) async fn run(
             return exec(runtime, container_id, command, limit).await;
         }
         if let Some(action) = &hook.http_get {
+            if !runtime.has_machine() {
+                return Ok(());
+            }
             let (host, port) = address(container, ip, action.host.as_deref(), &action.port)?;
             // As with any kubelet, an answer is enough, whatever it says.
             return match http_get(runtime, action, &host, port).await {

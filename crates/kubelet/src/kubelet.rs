@@ -52,15 +52,22 @@ impl Kubelet {
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let config = Arc::new(config);
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
-        let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket));
+        let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.has_machine());
         let node = Arc::new(NodeState::new(&config, reported_ready));
-        let recorder = Recorder::new(client.clone(), "kubelet", &config.node_name);
+        let own =
+            || Recorder::new(client.clone(), "kubelet", &config.node_name).with_clock(config.clock.clone());
+        let recorder = config.fake.as_ref().map_or_else(own, |fake| fake.recorder.clone());
         let events = EventRecorder::new(recorder, &config.node_name, Arc::clone(&node));
         let (pods, queue) = Pods::new(Arc::clone(&config), events.clone(), Arc::clone(&node));
         let pods = Arc::new(pods);
         let mirrors = Mirrors::new(Arc::clone(&config), client.clone(), Arc::clone(&node), Arc::clone(&pods));
         let kubelet = Self {
-            prober: Arc::new(Prober::new(runtime.clone(), events.clone(), Arc::clone(&pods))),
+            prober: Arc::new(Prober::new(
+                runtime.clone(),
+                events.clone(),
+                Arc::clone(&pods),
+                config.clock.clone(),
+            )),
             stats: Arc::new(Stats::new(Arc::clone(&config), runtime.clone(), Arc::clone(&pods))),
             mirrors: Arc::new(mirrors),
             config,
@@ -119,8 +126,13 @@ impl Kubelet {
         })
     }
 
-    /// Runs whatever looks at pods and the machine now and then; never ends.
-    pub(crate) async fn run_timers(&self, informers: &Informers) {
+    /// Wakes pods and runs probes when they are due; never ends.
+    pub(crate) async fn run_timers(&self) {
+        tokio::join!(self.pods.run_timers(), Arc::clone(&self.prober).run());
+    }
+
+    /// Runs whatever looks at the machine now and then; never ends.
+    pub(crate) async fn run_upkeep(&self, informers: &Informers) {
         let Self { config, client, runtime, events, pods, .. } = self;
         let images = ImageGc::new(Arc::clone(config), runtime.clone(), events.clone(), Arc::clone(pods));
         let images = Arc::new(images);
@@ -134,8 +146,6 @@ impl Kubelet {
             images: Arc::clone(&images),
         };
         tokio::select! {
-            () = pods.run_timers() => {}
-            () = Arc::clone(&self.prober).run() => {}
             () = images.collect() => {}
             () = rotation::run(config, runtime, pods) => {}
             () = requests::watch(runtime, events, pods) => {}

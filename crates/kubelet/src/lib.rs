@@ -27,6 +27,7 @@
 //! | `disk` | how files are written and removed |
 //! | `checkpoint` | what is needed to run pods again without an API server |
 //! | `static_pods` | pods that files of the node describe |
+//! | `fake` | nodes whose runtime only pretends |
 //! | `stats` | what containers and the machine use |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
@@ -45,6 +46,7 @@ mod disk;
 mod error;
 mod events;
 mod eviction;
+mod fake;
 mod hooks;
 mod hosts_file;
 mod identity;
@@ -76,6 +78,7 @@ mod volumes;
 
 pub use config::{Config, InvalidReservation, Reserved, Settings};
 pub use error::Error;
+pub use fake::{FAKE_NODES_MAX, FakeNode, FakeNodes, FakeSpec, InvalidSpec, NodeGroup};
 pub use image_pulls::ImagePulls;
 pub use informers::NodeInformers;
 pub use service::{Handle, Service};

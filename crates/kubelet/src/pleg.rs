@@ -68,12 +68,12 @@ impl Pleg {
 
     /// Follows one stream of events to its end.
     async fn follow_once(&self) -> Result<(), CallError> {
-        let mut events = match self.runtime.events().await {
-            Err(error) if error.is_unimplemented() => return self.poll().await,
+        let mut events = match Box::pin(self.runtime.events()).await {
+            Err(error) if error.is_unimplemented() => return Box::pin(self.poll()).await,
             events => events?,
         };
         // Listed after the stream was opened, so that nothing falls between.
-        self.relist().await?;
+        Box::pin(self.relist()).await?;
         let mut timer = tokio::time::interval(RELIST_PERIOD);
         timer.reset();
         loop {
@@ -82,7 +82,7 @@ impl Pleg {
                     Some(event) => self.handle(&event?),
                     None => return Err(Status::unavailable("the stream of events ended").into()),
                 },
-                _ = timer.tick() => self.relist().await?,
+                _ = timer.tick() => Box::pin(self.relist()).await?,
             }
         }
     }

@@ -58,8 +58,12 @@ impl Service {
         // What is told to the API server must mean the same from everywhere.
         let state_dir = std::path::absolute(&config.state_dir);
         let state_dir = state_dir.map_err(|source| Error::Directory { path: config.state_dir, source })?;
-        let config = Config { state_dir, ..config };
-        Ok(Self { config, client, reported_ready: watch::Sender::new(false) })
+        Ok(Self::without_files(Config { state_dir, ..config }, client))
+    }
+
+    /// A kubelet whose directories are there, or are not needed.
+    pub(crate) fn without_files(config: Config, client: Client) -> Self {
+        Self { config, client, reported_ready: watch::Sender::new(false) }
     }
 
     /// A view that stays valid while the kubelet runs.
@@ -75,45 +79,50 @@ impl Service {
     /// the pods' statuses and is tried again.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         // Compiled here, not in each crate that awaits it.
-        Box::pin(self.serve(shutdown))
+        Box::pin(serve(Box::new(self), shutdown))
     }
+}
 
-    async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Self { mut config, client, reported_ready } = self;
-        let address = SocketAddr::new(config.node_ip, config.node_api_port);
-        let server = Server::bind(address).await?;
+/// What this future holds, thousands of fake nodes hold: so what only a machine needs is boxed.
+async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
+    let address = SocketAddr::new(service.config.node_ip, service.config.node_api_port);
+    let server =
+        if service.config.has_machine() { Some(Box::pin(Server::bind(address)).await?) } else { None };
+    let address = server.as_ref().map_or(address, Server::address);
 
-        // The parts go on while pods are given the time to end.
-        let stop = CancellationToken::new();
-        let informers = Informers::new(client.clone(), stop.clone());
+    // The parts go on while pods are given the time to end, and no longer than this future.
+    let stop = CancellationToken::new();
+    let _stop = stop.clone().drop_guard();
+    let informers = Informers::new(service.client.clone(), stop.clone());
+    let (kubelet, queue, node, pods) = {
+        let Service { mut config, client, reported_ready } = *service;
         let given = config.informers.take();
-        let NodeInformers { pods, services } =
+        let NodeInformers { node, pods, services } =
             given.unwrap_or_else(|| NodeInformers::own(&informers, &config.node_name));
         let (kubelet, queue) = Kubelet::new(config, client, services, reported_ready);
+        (kubelet, queue, node, pods)
+    };
 
-        // A task of its own, so that workers start while this one is busy.
-        let workers = Arc::new(kubelet.pod_workers()).run(queue);
-        let _workers = AbortOnDropHandle::new(tokio::spawn(workers));
-        let end = async {
-            shutdown.cancelled().await;
-            shutdown::drain(&kubelet.config.settings, &kubelet.node, &kubelet.pods).await;
-            stop.cancel();
-        };
-        let timers = async {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = kubelet.run_timers(&informers) => {}
-            }
-        };
-        tokio::join!(
-            end,
-            kubelet.node_reporter(server.address()).run(informers.clone(), stop.clone()),
-            kubelet.sync_loop().run(pods, stop.clone()),
-            server.run(kubelet.served(), stop.clone()),
-            timers,
-        );
-        Ok(())
-    }
+    // A task of its own, so that workers start while this one is busy.
+    let _workers = AbortOnDropHandle::new(tokio::spawn(Arc::new(kubelet.pod_workers()).run(queue)));
+    let end = async {
+        shutdown.cancelled().await;
+        Box::pin(shutdown::drain(&kubelet.config.settings, &kubelet.node, &kubelet.pods)).await;
+        stop.cancel();
+    };
+    let machine = async {
+        let Some(server) = server else { return };
+        let upkeep = Box::pin(stop.run_until_cancelled(kubelet.run_upkeep(&informers)));
+        tokio::join!(Box::pin(server.run(kubelet.served(), stop.clone())), upkeep);
+    };
+    tokio::join!(
+        end,
+        kubelet.node_reporter(address).run(node, stop.clone()),
+        kubelet.sync_loop().run(pods, stop.clone()),
+        stop.run_until_cancelled(kubelet.run_timers()),
+        machine,
+    );
+    Ok(())
 }
 
 fn make_private(path: &Path) -> Result<(), Error> {

@@ -50,7 +50,7 @@ pub(crate) struct Mirrors {
 
 impl Mirrors {
     pub(crate) fn new(config: Arc<Config>, client: Client, node: Arc<NodeState>, pods: Arc<Pods>) -> Self {
-        let (known, files_read) = (Mutex::default(), watch::Sender::new(false));
+        let (known, files_read) = (Mutex::default(), watch::Sender::new(!config.has_machine()));
         Self { config, client, node, pods, known, files_read }
     }
 

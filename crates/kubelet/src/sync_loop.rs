@@ -40,13 +40,13 @@ impl SyncLoop {
         let mut changes = pods.subscribe();
         let mut start = tokio::select! {
             () = shutdown.cancelled() => return,
-            found = self.pleg.first_list() => found,
+            found = Box::pin(self.pleg.first_list()) => found,
         };
         let early = tokio::select! {
             // At the kubelet's end its informers pretend to have read everything.
             biased;
             () = shutdown.cancelled() => return,
-            early = self.wait_for_pods(&pods, &mut start) => early,
+            early = Box::pin(self.wait_for_pods(&pods, &mut start)) => early,
         };
         // Every pod has its entry before the first list may call a sandbox nobody's.
         for pod in pods.list() {
@@ -66,8 +66,10 @@ impl SyncLoop {
         };
         let follow = async {
             // What was there before, and belongs to nobody, goes as soon as the pods are known.
-            self.mirrors.files_read().await;
-            self.remove_leftovers().await;
+            if self.config.has_machine() {
+                self.mirrors.files_read().await;
+                self.remove_leftovers().await;
+            }
             self.pleg.follow().await;
         };
         tokio::select! {

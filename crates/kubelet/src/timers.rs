@@ -49,6 +49,14 @@ impl<K: Ord + Hash + Clone> Timers<K> {
         }
     }
 
+    /// Makes every call due now: the clock has jumped.
+    pub(crate) fn expire_all(&self) {
+        let now = Instant::now();
+        let mut queue = self.queue.lock();
+        queue.at.values_mut().for_each(|at| *at = now);
+        queue.order = queue.at.keys().map(|key| (now, key.clone())).collect();
+    }
+
     /// Waits for the next call that is due.
     pub(crate) async fn next(&self) -> K {
         loop {

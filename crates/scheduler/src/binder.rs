@@ -88,14 +88,14 @@ impl Binder {
     }
 
     /// Deletes pods to make room for another; each is told why.
-    pub(crate) fn preempt(&self, pod: &PodInfo, victims: Vec<Arc<PodInfo>>) {
+    pub(crate) fn preempt(&self, pod: &PodInfo, victims: Vec<Arc<PodInfo>>, now: Timestamp) {
         let scheduler = pod.spec().and_then(|spec| spec.scheduler_name.as_deref());
         let scheduler = scheduler.unwrap_or(crate::DEFAULT_NAME);
         let message = format!("{scheduler}: preempting to accommodate a higher priority pod");
         for victim in victims {
             let (client, message) = (self.client.clone(), message.clone());
             tokio::spawn(async move {
-                if let Err(error) = limited(end(client, &victim, message)).await {
+                if let Err(error) = limited(end(client, &victim, message, now)).await {
                     // The pod that wanted the room is tried again, and finds whom it finds then.
                     warn!(pod = victim.name(), %error, "a less important pod stays");
                 }
@@ -218,12 +218,12 @@ impl BindingTask {
 }
 
 /// Tells a pod that it is to go, and deletes it with its own grace.
-async fn end(client: kube::Client, pod: &PodInfo, message: String) {
+async fn end(client: kube::Client, pod: &PodInfo, message: String, now: Timestamp) {
     let pods: Api<Pod> = Api::namespaced(client, pod.namespace());
     let uid = &pod.pod.metadata.uid;
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
-        "lastTransitionTime": coracle_api::time::seconds(Timestamp::now()),
+        "lastTransitionTime": coracle_api::time::seconds(now),
     });
     let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": [condition] } });
     let told = pods.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;

@@ -386,13 +386,15 @@ impl Scheduler {
         for victim in &victims {
             self.reporter.preempted(victim, pod, &node);
         }
-        self.binder.preempt(pod, victims);
+        self.binder.preempt(pod, victims, self.reporter.now());
         Some(node)
     }
 
     fn assign(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
         let Placement { node, state, .. } = placement;
         let actions = self.framework.binding(&state, pod, &node);
+        // It shares the cluster's counts, which would be copied for the change.
+        drop(state);
         self.cluster.storage_mut().promise(&pod.uid, &actions);
         self.cluster.assume(Arc::clone(pod), Arc::clone(&node));
         self.binder.start(Arc::clone(pod), node, actions);

@@ -32,11 +32,13 @@ pub struct Config {
     pub scheduler_name: String,
     /// Where it runs, as its events tell.
     pub instance: String,
+    /// The time of its events and conditions.
+    pub clock: coracle_clock::Clock,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        Self { scheduler_name: DEFAULT_NAME.to_owned(), instance: String::new() }
+        Self { scheduler_name: DEFAULT_NAME.to_owned(), instance: String::new(), clock: Default::default() }
     }
 }
 
@@ -75,8 +77,8 @@ impl Service {
         let sources = Sources::new(&self.informers);
         let work = async {
             sources.synced().await;
-            let Config { scheduler_name, instance } = self.config;
-            let recorder = Recorder::new(self.client.clone(), &scheduler_name, &instance);
+            let Config { scheduler_name, instance, clock } = self.config;
+            let recorder = Recorder::new(self.client.clone(), &scheduler_name, &instance).with_clock(clock);
             let reporter = Reporter::new(self.client.clone(), recorder);
             let binder = Binder::new(self.client, &self.informers);
             Scheduler::new(scheduler_name, binder, reporter, &self.informers).run(&sources).await;

@@ -42,6 +42,10 @@ impl Reporter {
         Self { recorder, conditions }
     }
 
+    pub(crate) fn now(&self) -> Timestamp {
+        self.recorder.clock().now()
+    }
+
     pub(crate) fn scheduled(&self, pod: &PodInfo, node: &str) {
         let message = format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
         self.recorder.event(&reference(&pod.pod), Type::Normal, "Scheduled", &message);
@@ -68,7 +72,7 @@ impl Reporter {
     }
 
     fn condition(&self, pod: &PodInfo, reason: &str, message: &str, nominated: Option<&str>) {
-        let patch = not_scheduled(&pod.pod, reason, message, Timestamp::now());
+        let patch = not_scheduled(&pod.pod, reason, message, self.now());
         let known = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
         let Some(mut patch) =
             patch.or_else(|| (nominated.is_some() && nominated != known).then(|| json!({})))

@@ -43,6 +43,22 @@ impl Builder {
         Ok(self)
     }
 
+    /// Adds nodes whose runtime only pretends; `spec` is the YAML of `--fake-nodes-config`, `{}` for the defaults.
+    ///
+    /// # Errors
+    /// What is wrong with `spec`.
+    pub fn fake_nodes(mut self, count: u16, spec: &str) -> Result<Self> {
+        (self.config.fake_nodes, self.config.fake_spec) = (count, spec.parse()?);
+        Ok(self)
+    }
+
+    /// Starts from a snapshot that [`Cluster::controls`] or `coracle snapshot` has taken.
+    #[must_use]
+    pub fn snapshot(mut self, dir: &Path) -> Self {
+        self.config.snapshot = Some(dir.to_owned());
+        self
+    }
+
     /// How many masters; 1 by default.
     #[must_use]
     pub fn servers(mut self, servers: u16) -> Self {
@@ -134,6 +150,12 @@ impl Cluster {
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.inner.admin_client()
+    }
+
+    /// Injects faults, moves the clock, resets namespaces and takes snapshots.
+    #[must_use]
+    pub fn controls(&self) -> coracle::controls::Controls {
+        coracle::controls::Controls::new(self.client())
     }
 
     /// A client with all rights at the `index`-th master (from 0).

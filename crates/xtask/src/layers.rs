@@ -17,6 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-machinery", &["coracle-api"]),
     ("coracle-plan", &["coracle-api", "coracle-machinery"]),
     // Drivers.
+    ("coracle-clock", &[]),
     ("coracle-gather", &[]),
     ("coracle-store", &["coracle-gather"]),
     ("coracle-pki", &[]),
@@ -25,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-images", &["coracle-pki"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
     ("coracle-network", &["coracle-cri"]),
-    ("coracle-client", &["coracle-api", "coracle-plan"]),
+    ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan"]),
     (
         "coracle-apiserver",
         &[
@@ -34,16 +35,20 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-plan",
             "coracle-store",
             "coracle-pki",
+            "coracle-clock",
             "coracle-gather",
             "coracle-cri",
         ],
     ),
     (
         "coracle-controllers",
-        &["coracle-acme", "coracle-pki", "coracle-api", "coracle-plan", "coracle-client"],
+        &["coracle-acme", "coracle-clock", "coracle-pki", "coracle-api", "coracle-plan", "coracle-client"],
     ),
-    ("coracle-scheduler", &["coracle-api", "coracle-plan", "coracle-client"]),
-    ("coracle-kubelet", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri", "coracle-pki"]),
+    ("coracle-scheduler", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-client"]),
+    (
+        "coracle-kubelet",
+        &["coracle-api", "coracle-clock", "coracle-plan", "coracle-client", "coracle-cri", "coracle-pki"],
+    ),
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
     ("coracle-gateway", &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"]),
     ("coracle-runtime", &["coracle-cri", "coracle-network", "coracle-images", "coracle-pki"]),

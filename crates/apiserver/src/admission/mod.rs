@@ -176,6 +176,8 @@ pub(crate) struct Handles {
     pub(crate) outbound: Outbound,
     /// Runs policies that are components, where that is possible.
     pub(crate) policies: Option<Arc<dyn PolicyRuntime>>,
+    /// Knows the webhooks that a test has made hang.
+    pub(crate) faults: Option<crate::faults::Faults>,
 }
 
 /// One concern of admission.

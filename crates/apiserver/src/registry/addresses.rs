@@ -12,7 +12,6 @@ use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_machinery::kinds;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::registry::services::Reservation;
@@ -131,7 +130,7 @@ impl Registry {
         fields::track(row, &fields::writer(row, request::MANAGER, ""), None, &mut object)?;
         let managers = fields::take(&mut object);
         kinds::create(row.rules, row.internal_schema()?, &mut object);
-        metadata::begin(&mut object, "", Timestamp::now());
+        metadata::begin(&mut object, "", crate::clock::now());
         fields::put(&mut object, managers);
         row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
     }

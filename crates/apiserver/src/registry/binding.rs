@@ -117,7 +117,7 @@ impl Registry {
         let key = pods.key(namespace, name)?;
         let target = UpdateTarget::of_server(pods, &key, &call.user, call.dry_run);
         self.0.admission.validate(&attributes, &binding).await?;
-        self.change(&target, &Bind { binding, now: Timestamp::now() }).await?;
+        self.change(&target, &Bind { binding, now: crate::clock::now() }).await?;
         Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.notes.into_warnings()))
     }
 }

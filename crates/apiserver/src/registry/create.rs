@@ -6,7 +6,6 @@ use std::sync::Arc;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_machinery::{defaults, kinds};
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Notes, Operation};
@@ -139,7 +138,7 @@ impl Registry {
             attributes.name = &name;
         }
         kinds::create(row.rules, schema, &mut object);
-        metadata::begin(&mut object, namespace, Timestamp::now());
+        metadata::begin(&mut object, namespace, crate::clock::now());
         row.rules.identify(&mut object);
         if row.is_custom() {
             custom::prepare_create(row, &mut object);

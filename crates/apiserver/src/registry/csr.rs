@@ -4,7 +4,6 @@
 use coracle_api::meta::text;
 use coracle_api::time;
 use coracle_api::user::UserInfo;
-use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::registry::change::ObjectPart;
@@ -70,7 +69,7 @@ fn prepare_approval(new: &mut Value, old: &Value) {
 /// Gives conditions that have none their times. When a condition last changed its status is known
 /// from the one before.
 fn stamp(new: &mut Value, old: &Value) {
-    let now = time::seconds(Timestamp::now());
+    let now = time::seconds(crate::clock::now());
     let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
         let absent =

@@ -298,7 +298,7 @@ impl Registry {
             return Ok(true);
         }
         let before = definition.clone();
-        let accepted = accept_names(&mut definition, &index, Timestamp::now());
+        let accepted = accept_names(&mut definition, &index, crate::clock::now());
         if definition != before {
             if let Ok(schema) = row.schema.get() {
                 managed::update(
@@ -423,7 +423,7 @@ impl Registry {
 fn is_in_effect(definition: &Value, builtin: &ResourceIndex) -> bool {
     let mut settled = definition.clone();
     !meta::is_deleting(definition)
-        && accept_names(&mut settled, builtin, Timestamp::now())
+        && accept_names(&mut settled, builtin, crate::clock::now())
         && settled == *definition
 }
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use coracle_api::meta;
 use coracle_api::status::{Details, Status};
 use coracle_api::user::UserInfo;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Notes, Operation};
@@ -76,7 +75,7 @@ impl Registry {
             let (stored, _) = row.stored.decode(&current)?;
             let mut before = stored.value()?;
             check_preconditions(row, key.name(), &before, current.mod_revision, options)?;
-            let next = step(row, before.clone(), options, Timestamp::now());
+            let next = step(row, before.clone(), options, crate::clock::now());
             // Nobody is asked again about what is on its way.
             let warnings = if options.is_admitted || matches!(next, Step::Leave) {
                 Vec::new()

@@ -7,7 +7,6 @@ use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_machinery::managed::{self, Reset, Writer};
-use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::request::FIELD_MANAGER_BYTES_MAX;
@@ -33,7 +32,7 @@ pub(super) fn writer<'a>(row: &'a Row, manager: &'a str, subresource: &'a str) -
             "status" if row.is_custom() => Reset::Only(&[&["status"]]),
             _ => Reset::of(&resource.group, &resource.plural, subresource, row.has_status()),
         },
-        now: Timestamp::now(),
+        now: crate::clock::now(),
     }
 }
 

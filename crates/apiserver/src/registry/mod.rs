@@ -33,6 +33,7 @@ mod recent_writes;
 mod render;
 mod reply;
 mod reseal;
+mod reset;
 mod resource_slices;
 mod rights;
 mod scale;
@@ -62,6 +63,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, Handles, PolicyRuntime};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
+use crate::faults::Faults;
 use crate::metrics::Decisions;
 use crate::outbound::{Directory, Outbound, Remote};
 use crate::request::{Call, Verb};
@@ -72,6 +74,7 @@ use change::ObjectPart;
 #[cfg(test)]
 pub(crate) use reply::Pieces;
 pub use reply::{Frames, Reply};
+pub(crate) use reset::NamespaceReset;
 
 /// What the registry must know about the cluster.
 #[derive(Clone)]
@@ -92,6 +95,8 @@ pub struct Config {
     pub encryption: Encryption,
     /// Runs admission policies that are components.
     pub policies: Option<Arc<dyn PolicyRuntime>>,
+    /// What tests make go wrong.
+    pub faults: Option<Faults>,
     /// Answers SubjectAccessReviews where roles do not allow something.
     pub(crate) authorization_webhook: Option<Remote>,
 }
@@ -113,6 +118,7 @@ impl Default for Config {
             front_proxy: None,
             encryption: Encryption::default(),
             policies: None,
+            faults: None,
             authorization_webhook: None,
         }
     }
@@ -161,6 +167,7 @@ struct Inner {
     authorizer: Authorizer,
     outbound: Outbound,
     encryption: Encryption,
+    faults: Option<Faults>,
     quotas: quotas::NamespaceLocks,
     written: recent_writes::RecentWrites,
     services: services::Allocators,
@@ -189,6 +196,7 @@ impl Registry {
             authorizer: authorizer.clone(),
             outbound: outbound.clone(),
             policies: config.policies,
+            faults: config.faults.clone(),
         });
         Self(Arc::new(Inner {
             storage,
@@ -197,6 +205,7 @@ impl Registry {
             index_changes: tokio::sync::watch::Sender::default(),
             outbound,
             encryption: config.encryption,
+            faults: config.faults,
             admission,
             authorizer,
             quotas: quotas::NamespaceLocks::default(),

@@ -148,7 +148,7 @@ impl Registry {
             return Ok(options);
         }
         let target = UpdateTarget::of_server(row, key, user, false);
-        let mark_evicted = MarkEvicted { row, options: &options, now: Timestamp::now() };
+        let mark_evicted = MarkEvicted { row, options: &options, now: crate::clock::now() };
         let changed = self.change(&target, &mark_evicted).await?;
         if options.resource_version.is_some() {
             let pod: Value = serde_json::from_slice(&changed.body).map_err(Status::internal)?;
@@ -224,7 +224,7 @@ impl Registry {
         }
         let key = row.key(namespace, budget.name())?;
         let target = UpdateTarget::of_server(row, &key, user, dry_run);
-        self.change(&target, &CountDisruption { pod: pod_key.name(), now: Timestamp::now() })
+        self.change(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
             .await
             .map(|_| None)
     }

@@ -13,7 +13,6 @@ use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_plan::admission::quota;
-use jiff::Timestamp;
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -90,7 +89,7 @@ impl Registry {
     ) -> Result<NamespaceLock<'_>, Status> {
         let Some(object) = new.or(old) else { return Ok(None) };
         let (namespace, kind) = (meta::namespace(object), (&*row.stored.group, &*row.stored.plural));
-        let now = Timestamp::now();
+        let now = crate::clock::now();
         let is_too_high = old.is_some_and(|old| quota::is_counted_too_high(kind.1, old, now));
         let mut concerned = Vec::new();
         for quota in self.quotas(namespace).await? {
@@ -161,7 +160,7 @@ impl Registry {
             objects.extend(values.map(|value| (group.clone(), plural.clone(), value)));
         }
         let objects = objects.iter().map(|(group, plural, object)| (&**group, &**plural, object));
-        Ok(quota::count(quota, objects, Timestamp::now()))
+        Ok(quota::count(quota, objects, crate::clock::now()))
     }
 
     /// Counts a quota of which only the limits are known, beside the request that made it so; and once more

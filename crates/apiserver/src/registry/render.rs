@@ -8,7 +8,6 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_machinery::protobuf;
 use coracle_machinery::table;
-use jiff::Timestamp;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -81,9 +80,9 @@ pub(super) fn scale(row: &Row, scale: &Value, shape: Shape) -> Result<Reply, Sta
     };
     let mut table = if row.is_custom() {
         // The columns of a custom resource are looked for in whatever is shown.
-        table::render(&row.resource, std::slice::from_ref(scale), Timestamp::now(), include)
+        table::render(&row.resource, std::slice::from_ref(scale), crate::clock::now(), include)
     } else {
-        table::render_scale(scale, Timestamp::now(), include)
+        table::render_scale(scale, crate::clock::now(), include)
     };
     table["apiVersion"] = json!(version.api_version());
     table["metadata"] = json!({"resourceVersion": coracle_api::meta::resource_version(scale)});
@@ -309,7 +308,7 @@ fn table_of(
     meta: Value,
     columns: bool,
 ) -> Result<Value, Status> {
-    let mut table = table::render(&row.resource, objects, Timestamp::now(), included(include));
+    let mut table = table::render(&row.resource, objects, crate::clock::now(), included(include));
     table["apiVersion"] = json!(version.api_version());
     table["metadata"] = meta;
     if !columns {

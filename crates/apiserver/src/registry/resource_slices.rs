@@ -12,12 +12,12 @@ pub(super) struct ResourceSliceStrategy;
 
 impl Strategy for ResourceSliceStrategy {
     fn prepare_for_create(&self, slice: &mut Value, _: &UserInfo) {
-        date_taints(slice, Timestamp::now());
+        date_taints(slice, crate::clock::now());
     }
 
     fn prepare_for_update(&self, part: ObjectPart, slice: &mut Value, _: &Value) {
         if part == ObjectPart::Object {
-            date_taints(slice, Timestamp::now());
+            date_taints(slice, crate::clock::now());
         }
     }
 }

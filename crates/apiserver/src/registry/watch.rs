@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use coracle_api::status::Status;
+use futures::future::OptionFuture;
 use serde_json::Value;
+use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, Sleep, sleep_until};
 
 use crate::registry::selection::{self, Selection};
@@ -61,6 +63,7 @@ impl Registry {
         let cache = self.0.storage.caches.kind(&row.stored).await?;
         let mut watch =
             Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, call.format, &options);
+        watch.expiry = self.0.faults.as_ref().map(|faults| faults.watch_opened(&call.info, &call.user.name));
         if let Err(status) = self.position(&mut watch, begin, &options).await {
             // Once a watch is accepted, trouble with its revision is an event, not an answer.
             watch.fail(&status);
@@ -149,6 +152,8 @@ struct Watch {
     /// Whether a Table has explained its columns.
     explained: bool,
     failure: Option<Bytes>,
+    /// Tells when a test wants it to end with 410.
+    expiry: Option<oneshot::Receiver<()>>,
     ended: bool,
     deadline: Instant,
     next_bookmark: Instant,
@@ -187,6 +192,7 @@ impl Watch {
             seen: 0,
             explained: false,
             failure: None,
+            expiry: None,
             ended: false,
             deadline,
             next_bookmark: now,
@@ -308,6 +314,10 @@ impl Watch {
         }
         tokio::select! {
             biased;
+            Some(_) = OptionFuture::from(self.expiry.as_mut()) => {
+                self.fail(&Status::expired("too old resource version: injected fault"));
+                None
+            }
             event = subscription.next() => {
                 match event {
                     Some(event) => self.backlog.push_back(event),

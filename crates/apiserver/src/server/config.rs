@@ -100,8 +100,12 @@ pub struct Config {
     pub encryption: Encryption,
     /// What is written down about requests; `None` is nothing.
     pub audit: Option<AuditConfig>,
-    /// Answers a path of its own.
-    pub extension: Option<Arc<dyn Extension>>,
+    /// Each answers a path of its own.
+    pub extensions: Vec<Arc<dyn Extension>>,
+    /// The time that objects are stamped with.
+    pub clock: coracle_clock::Clock,
+    /// What tests make go wrong; `None` where nothing can be, and no namespace can be reset.
+    pub faults: Option<crate::faults::Faults>,
     /// Answers paths that are not the API's.
     pub mount: Option<Arc<dyn Mount>>,
     /// Where those paths alone are served as well, if anywhere.

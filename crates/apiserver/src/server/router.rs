@@ -167,7 +167,7 @@ impl Service<Request<Body>> for Router {
         if self.1 == Door::Mount && front.mount(request.uri().path()).is_none() {
             return Box::pin(std::future::ready(Ok(respond::page_not_found())));
         }
-        Box::pin(front.answer(request).map(Ok))
+        Box::pin(crate::clock::scope(front.config.clock.clone(), front.answer(request)).map(Ok))
     }
 }
 
@@ -248,6 +248,9 @@ impl Front {
         let record = Record::of(parts);
         if let Some(record) = record {
             record.received(parts, info, &user).await;
+        }
+        if let Some(faults) = &self.config.faults {
+            faults.inject(info, &user.name).await?;
         }
         if is_stream(info) {
             self.authorize_request(&user, info).await?;

@@ -81,7 +81,7 @@ impl Service {
     /// # Errors
     /// [`Error::Listen`] when the address is taken or not ours; otherwise which file of the configuration is not
     /// what it should be.
-    pub fn new(config: Config, kv: Arc<dyn Kv>) -> Result<Self, Error> {
+    pub fn new(mut config: Config, kv: Arc<dyn Kv>) -> Result<Self, Error> {
         let (listener, local_addr) = bind(config.listen)?;
         let (mount_listener, mount_addr) = config.mount_listen.map(bind).transpose()?.unzip();
         let webhook = config.authorization_webhook.as_ref();
@@ -96,11 +96,15 @@ impl Service {
                 front_proxy: Some(config.front_proxy.identity.clone()),
                 encryption: config.encryption.clone(),
                 policies: config.policies.clone(),
+                faults: config.faults.clone(),
                 authorization_webhook: webhook,
                 ..registry::Config::default()
             },
         );
         let audit = config.audit.clone().map(Audit::open).transpose()?;
+        if config.faults.is_some() {
+            config.extensions.push(Arc::new(registry::NamespaceReset(registry.clone())));
+        }
         let config = Arc::new(config);
         let readiness = Readiness::new();
         let router = Router::new(config.clone(), registry.clone(), kv.clone(), readiness.clone(), audit)?;

@@ -130,6 +130,11 @@ pub struct Executor {
 }
 
 impl Executor {
+    /// Gives its events the times of this clock.
+    pub(super) fn set_clock(&mut self, clock: coracle_clock::Clock) {
+        self.recorder = self.recorder.clone().with_clock(clock);
+    }
+
     /// An executor without witnesses: [`Self::observed`] returns at once.
     #[must_use]
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {

@@ -19,6 +19,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -98,6 +99,7 @@ pub struct Driver<C: Controller> {
     executor: Executor,
     queue: Queue<C::Key>,
     workers: usize,
+    clock: Clock,
     synced: Vec<BoxFuture<'static, ()>>,
     sources: Vec<BoxFuture<'static, ()>>,
 }
@@ -112,6 +114,7 @@ impl<C: Controller> Driver<C> {
             executor: Executor::new(client, recorder),
             queue: Queue::new(),
             workers: WORKERS_DEFAULT,
+            clock: Clock::default(),
             synced: Vec::new(),
             sources: Vec::new(),
         }
@@ -122,6 +125,20 @@ impl<C: Controller> Driver<C> {
     pub fn workers(mut self, workers: usize) -> Self {
         self.workers = workers.max(1);
         self
+    }
+
+    /// Plans by this clock, and plans again what waits when it jumps.
+    #[must_use]
+    pub fn clock(mut self, clock: Clock) -> Self {
+        let (mut jumps, queue) = (clock.jumps(), self.queue.clone());
+        self.sources.push(Box::pin(async move {
+            loop {
+                jumps.next().await;
+                queue.add_delayed();
+            }
+        }));
+        self.executor.set_clock(clock.clone());
+        Self { clock, ..self }
     }
 
     /// Follows an informer: `map` adds the keys that a change concerns. The informer also
@@ -185,10 +202,11 @@ impl<C: Controller> Driver<C> {
     /// When a follower of an informer panicked: without it changes would go unnoticed. A panic
     /// over one key is a failure of that key alone.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-        let Driver { controller, executor, queue, workers, synced, sources } = self;
+        let Driver { controller, executor, queue, workers, clock, synced, sources } = self;
         let worker = || -> BoxFuture<'static, ()> {
             let (controller, executor) = (Arc::clone(&controller), executor.clone());
-            Box::pin(Worker { controller, executor, queue: queue.clone(), shutdown: shutdown.clone() }.run())
+            let (queue, clock, shutdown) = (queue.clone(), clock.clone(), shutdown.clone());
+            Box::pin(Worker { controller, executor, queue, clock, shutdown }.run())
         };
         let tasks = DriverTasks {
             name: controller.name(),
@@ -254,6 +272,7 @@ struct Worker<C: Controller> {
     controller: Arc<C>,
     executor: Executor,
     queue: Queue<C::Key>,
+    clock: Clock,
     shutdown: CancellationToken,
 }
 
@@ -276,12 +295,17 @@ impl<C: Controller> Worker<C> {
     }
 
     async fn reconcile(&self, key: &C::Key, attempt: &Attempt<'_>) -> ReconcileResult {
+        let offset = self.clock.offset();
         let snapshot = match self.controller.snapshot(key).await {
             Ok(Some(snapshot)) => snapshot,
             Ok(None) => return ReconcileResult { is_done: true, requeue_after: None },
             Err(error) => return attempt.no_snapshot(&error),
         };
-        let now = Timestamp::now();
+        let now = self.clock.now();
+        if self.clock.offset() != offset {
+            // The snapshot is from before a jump.
+            return ReconcileResult { is_done: true, requeue_after: Some(Duration::ZERO) };
+        }
         let plan = self.controller.plan(&snapshot, now);
         drop(snapshot);
         let requeue_after = plan.requeue_at.map(|at| match at > now {

@@ -112,6 +112,15 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.add_after(key, delay);
     }
 
+    /// Adds every key that is delayed, or is being worked on and may be about to be: the clock has jumped.
+    pub fn add_delayed(&self) {
+        let mut state = self.shared.state.lock();
+        let keys: Vec<K> = state.delayed.values().chain(&state.working).cloned().collect();
+        keys.into_iter().for_each(|key| state.add(key));
+        drop(state);
+        self.shared.wake.notify_one();
+    }
+
     /// Forgets a key's failures.
     pub fn forget(&self, key: &K) {
         self.shared.state.lock().failures.remove(key);

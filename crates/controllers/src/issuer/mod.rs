@@ -12,6 +12,7 @@ use coracle_client::driver::Executor;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::changes;
 use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_clock::Clock;
 use coracle_plan::action::Action;
 use coracle_plan::gateway::api::objects::{Gateway, GatewayClass, Objects};
 use coracle_plan::gateway::issuance::{self, Authority, Decision, Issued, Issuer, Request};
@@ -47,14 +48,16 @@ pub(crate) async fn run(
     informers: Informers,
     (signer, ca_pem): (Option<Signer>, String),
     acme: Option<AcmeConfig>,
+    clock: Clock,
 ) {
     let has_acme = acme.is_some();
-    let recorder = Recorder::new(client.clone(), "gateway-issuer", "");
-    let start = |backend| {
+    let recorder = Recorder::new(client.clone(), "gateway-issuer", "").with_clock(clock.clone());
+    let start = |backend, clock| {
         let executor = Executor::new(client.clone(), recorder.clone());
         let (informers, recorder) = (informers.clone(), recorder.clone());
         IssuerLoop {
             backend,
+            clock,
             has_acme,
             informers,
             executor,
@@ -69,11 +72,13 @@ pub(crate) async fn run(
         Box::new(acme::AcmeIssuer { config, client: client.clone(), informers: informers.clone(), executor })
     });
     let cluster = signer.map(|signer| cluster::ClusterIssuer { signer, ca_pem });
-    tokio::join!(start(Backend::Cluster(cluster)), start(Backend::Acme(acme)));
+    // An authority outside the cluster has the machine's time.
+    tokio::join!(start(Backend::Cluster(cluster), clock), start(Backend::Acme(acme), Clock::default()));
 }
 
 struct IssuerLoop {
     backend: Backend,
+    clock: Clock,
     has_acme: bool,
     informers: Informers,
     executor: Executor,
@@ -96,6 +101,7 @@ impl IssuerLoop {
         ]);
         // Secrets are watched from the first request on.
         let mut secrets: Option<Informer<Secret>> = None;
+        let mut jumps = self.clock.jumps();
         loop {
             let mut next = None;
             for request in self.requests() {
@@ -108,9 +114,10 @@ impl IssuerLoop {
                 secrets.synced().await;
                 next = next.into_iter().chain(self.reconcile(request, secrets).await).min();
             }
-            let pause = next.map(|next| next.duration_since(Timestamp::now()).try_into().unwrap_or_default());
+            let pause = next.map(|next| self.clock.until(next));
             tokio::select! {
                 Some(()) = wakes.next() => {}
+                () = jumps.next() => {}
                 () = tokio::time::sleep(pause.unwrap_or(SLEEP_MAX).min(SLEEP_MAX)) => {}
             }
         }
@@ -139,8 +146,12 @@ impl IssuerLoop {
         let key = ObjectKey::new(&request.namespace, &request.secret);
         let secret = secrets.get_key(&key);
         let authority = self.backend.authority().filter(|_| request.issuer.is_ok());
+        let inspect = match self.clock.offset().is_zero() {
+            true => inspect,
+            false => cluster::inspect_ahead,
+        };
         let (reason, message, until) =
-            match request.decide(authority, secret.as_deref(), inspect, Timestamp::now()) {
+            match request.decide(authority, secret.as_deref(), inspect, self.clock.now()) {
                 Decision::Keep(until) => return Some(until),
                 Decision::Refuse(reason, message) => (reason, message, None),
                 Decision::Issue { is_renewal } => {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -30,16 +30,33 @@ pub fn medians(one_run: impl Fn() -> Figures) {
     }
 }
 
+/// The number in an environment variable.
+pub fn number(variable: &str, default: usize) -> usize {
+    std::env::var(variable).map_or(default, |number| number.parse().unwrap())
+}
+
+/// The median of some values.
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// `CORACLE_BENCH_PROGRAM` names another build of the program than cargo's own.
+pub fn program() -> Command {
+    Command::new(
+        std::env::var_os("CORACLE_BENCH_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_coracle").into()),
+    )
+}
+
 /// The program, started anew; it ends with this.
 pub struct Up(Child);
 
 impl Up {
-    /// Milliseconds until it was ready, and itself. `CORACLE_BENCH_PROGRAM` names another build of the
-    /// program than cargo's own.
+    /// Milliseconds until it was ready, and itself.
     pub fn start(data: &Path, arguments: &[&str]) -> (f64, Self) {
-        let program = std::env::var_os("CORACLE_BENCH_PROGRAM");
         let began = Instant::now();
-        let mut child = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_coracle").into()))
+        let mut child = program()
             .args(["up", "--port", "0", "--data-dir"])
             .arg(data)
             .args(arguments)
@@ -53,6 +70,26 @@ impl Up {
         // The program goes on writing a few lines: read them, so that its pipe stays open.
         std::thread::spawn(move || lines.for_each(drop));
         (ms, Self(child))
+    }
+
+    /// The same for an ephemeral cluster, with its kubeconfig.
+    pub fn ephemeral(arguments: &[&str]) -> (f64, Self, PathBuf) {
+        let began = Instant::now();
+        let mut command = program();
+        command.args(["up", "--ephemeral", "--port", "0", "--node-ip", "auto", "-o", "json"]).args(arguments);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
+        let ms = began.elapsed().as_secs_f64() * 1e3;
+        let ready: serde_json::Value =
+            serde_json::from_str(&line.expect("the cluster did not start").unwrap()).unwrap();
+        (ms, Self(child), ready["kubeconfig"].as_str().unwrap().into())
+    }
+
+    /// Memory in use, of which what it shares with other processes counts in part.
+    pub fn pss_mb(&self) -> f64 {
+        let rollup = self.proc_file("smaps_rollup");
+        let line = rollup.lines().find_map(|l| l.strip_prefix("Pss:")).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1000.0 * 1.024
     }
 
     fn proc_file(&self, name: &str) -> String {

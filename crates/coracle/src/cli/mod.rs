@@ -3,6 +3,7 @@
 
 mod acme;
 mod certs;
+mod controls;
 mod gateway;
 mod image;
 mod nodes;
@@ -23,6 +24,7 @@ use clap_complete::Shell;
 use crate::logs::Format;
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
+pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
@@ -88,6 +90,9 @@ pub enum Command {
     Secrets(SecretsArgs),
     /// Work with the images of a node.
     Image(ImageArgs),
+    /// Control an ephemeral cluster.
+    #[command(flatten)]
+    Control(ControlCommand),
     /// Print the version.
     Version,
     /// Print a completion script.

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 
 use super::{AcmeArgs, ControllerArgs, DataDirArg, DatastoreArgs, NodeArgs, RegistryArgs, SecurityArgs};
@@ -19,9 +20,18 @@ pub struct Up {
     /// Masters in this process.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub servers: u16,
-    /// Workers in this process; 0 runs a control plane alone.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=100))]
+    /// Workers in this process; 0 runs a control plane alone, and is the default beside --fake-nodes.
+    #[arg(long, default_value_t = 1, default_value_if("fake_nodes", ArgPredicate::IsPresent, "0"), value_parser = clap::value_parser!(u16).range(0..=100))]
     pub agents: u16,
+    /// Nodes whose containers only pretend to run, whatever their images; thousands fit.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(..=i64::from(coracle_kubelet::FAKE_NODES_MAX)))]
+    pub fake_nodes: Option<u16>,
+    /// YAML with the sizes, zones, labels and taints of fake nodes, and the stages of their containers.
+    #[arg(long, value_name = "FILE", requires = "fake_nodes")]
+    pub fake_nodes_config: Option<PathBuf>,
+    /// Start with the objects, images and compiled code that `coracle snapshot` has saved.
+    #[arg(long, value_name = "SNAPSHOT", requires = "ephemeral")]
+    pub from: Option<PathBuf>,
     /// Manifest to apply once the cluster is ready; may be given several times.
     #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
     pub manifests: Vec<PathBuf>,

@@ -1,6 +1,7 @@
 //! What each subcommand does.
 
 mod certs;
+mod controls;
 mod image;
 mod nodes;
 mod parts;
@@ -48,6 +49,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Image(arguments) => block_on(image::run(arguments)),
         Command::Store(arguments) => block_on(store::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
+        Command::Control(command) => block_on(controls::run(command)),
         Command::Version => {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())

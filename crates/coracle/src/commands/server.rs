@@ -22,6 +22,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let config = ServerConfig {
+        test_tools: None,
         dir: dir.path().to_owned(),
         ephemeral: false,
         listen: SocketAddr::new(arguments.bind_address, arguments.port),

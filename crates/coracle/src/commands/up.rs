@@ -43,6 +43,14 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         port: arguments.port,
         servers: arguments.servers,
         agents: arguments.agents,
+        fake_nodes: arguments.fake_nodes.unwrap_or(0),
+        fake_spec: arguments
+            .fake_nodes_config
+            .as_deref()
+            .map(read_fake_spec)
+            .transpose()?
+            .unwrap_or_default(),
+        snapshot: arguments.from,
         node_ip,
         datastore: Datastore::from_arguments(&arguments.datastore),
         security: arguments.security,
@@ -99,6 +107,11 @@ fn ready_text(cluster: &Cluster, progress: Progress) -> String {
         Some(address) => format!("{text}\nimages: {address}"),
         None => text,
     }
+}
+
+fn read_fake_spec(file: &std::path::Path) -> Result<coracle_kubelet::FakeSpec> {
+    let read = || anyhow::Ok(std::fs::read_to_string(file)?.parse()?);
+    read().map_err(|error| error.context(file.display().to_string()))
 }
 
 /// Where a node's ports are, and which of them are open.

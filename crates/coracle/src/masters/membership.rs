@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use coracle_pki::Pki;
+use coracle_pki::{Keys, Pki};
 use coracle_store::PeerConfig;
 
 use super::admission::Request;
@@ -59,7 +59,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Finds out who this master is or, where it is new, makes it so. `dir` is its data
     /// directory; one that is `ephemeral` keeps nothing there. One that `shares_store`, an
-    /// external etcd, needs a name of its own among those that do.
+    /// external etcd, needs a name of its own among those that do. The `given` keys are a snapshot's.
     ///
     /// # Errors
     /// When a file cannot be read, the peer port is taken, or it is not admitted.
@@ -69,10 +69,12 @@ impl Membership {
         name: &str,
         masters: &Masters,
         shares_store: bool,
+        given: Option<&Keys>,
         progress: Progress,
     ) -> Result<Self> {
         let keys = (!ephemeral).then(|| dir.join("pki"));
-        let load = || Ok::<_, anyhow::Error>(Arc::new(Pki::load_or_create(keys.as_deref())?));
+        let load =
+            || given.map_or_else(|| Pki::load_or_create(keys.as_deref()), Pki::from_keys).map(Arc::new);
         let known = if ephemeral { None } else { Record::load(dir)? };
         let peers = match (masters, &known) {
             (Masters::Peers(address) | Masters::Join(address, _), _) => Some(bind(*address, known.as_ref())?),

@@ -3,6 +3,7 @@
 
 mod agents;
 mod compiling;
+mod controls;
 mod failover;
 mod languages;
 mod masters;

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use coracle_plan::kubelet::eviction::Signal;
+use coracle_plan::kubelet::quantity;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::config::{Reserved, Settings};
+use crate::fake::NodeGroup;
 
 /// What a node can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +37,19 @@ impl Capacity {
             memory_bytes: memory_bytes(&meminfo).unwrap_or(0).min(allowed.unwrap_or(u64::MAX)),
             disk_bytes: disk.map_or(0, |d| d.f_blocks.saturating_mul(d.f_frsize)),
             pods,
+        }
+    }
+
+    /// What a fake node is said to have; that of a large server unless stated.
+    pub(super) fn of_group(group: &NodeGroup) -> Self {
+        let amount = |name: &str, read: fn(&Quantity) -> Option<i128>| {
+            u64::try_from(read(group.capacity.get(name)?)?).ok()
+        };
+        Self {
+            cpu_milli: amount("cpu", quantity::milli).unwrap_or(32_000),
+            memory_bytes: amount("memory", quantity::units).unwrap_or(256 << 30),
+            disk_bytes: amount("ephemeral-storage", quantity::units).unwrap_or(1 << 40),
+            pods: group.pods.into(),
         }
     }
 
@@ -85,13 +101,17 @@ pub(super) fn arch() -> &'static str {
 
 /// What the Node says of its machine and software.
 pub(super) fn system_info(container_runtime_version: String) -> NodeSystemInfo {
+    static OF_MACHINE: LazyLock<NodeSystemInfo> = LazyLock::new(read_system_info);
+    NodeSystemInfo { container_runtime_version, ..OF_MACHINE.clone() }
+}
+
+fn read_system_info() -> NodeSystemInfo {
     let line = |path: &str| fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let kernel = rustix::system::uname();
     let machine_id = line("/etc/machine-id");
     NodeSystemInfo {
         architecture: arch().to_owned(),
         boot_id: line("/proc/sys/kernel/random/boot_id"),
-        container_runtime_version,
         kernel_version: kernel.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),
         kubelet_version: coracle_api::VERSION.to_owned(),

@@ -10,6 +10,9 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::config::Config;
 
 const NAMESPACE: &str = "kube-node-lease";
 /// How long the Lease is good for, in seconds.
@@ -23,12 +26,13 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 /// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
 /// goes away; of an earlier one it would be collected again and again.
-pub(super) async fn keep(client: &Client, node: &str, mut uid: watch::Receiver<String>) {
+pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Receiver<String>) {
     let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     loop {
         let owner = uid.borrow_and_update().clone();
-        let pause = match tokio::time::timeout(REQUEST_LIMIT, renew(&api, node, &owner)).await {
-            Ok(Ok(())) => RENEW_PERIOD,
+        let renewal = Box::pin(renew(&api, &config.node_name, &owner, config.clock.now()));
+        let pause = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
+            Ok(Ok(())) => config.fake.as_ref().map_or(RENEW_PERIOD, |fake| until_beat(fake.heartbeat_origin)),
             Ok(Err(error)) => {
                 let message = api_message(&error);
                 tracing::warn!(%message, "the node's lease cannot be renewed");
@@ -46,8 +50,15 @@ pub(super) async fn keep(client: &Client, node: &str, mut uid: watch::Receiver<S
     }
 }
 
-async fn renew(api: &Api<Lease>, node: &str, uid: &str) -> Result<(), kube::Error> {
-    let now = MicroTime(Timestamp::now());
+/// The time until a whole number of periods has passed since `origin`, which may be less than one ahead.
+fn until_beat(origin: Instant) -> Duration {
+    let since_ms =
+        (Instant::now() + RENEW_PERIOD).duration_since(origin).as_millis() % RENEW_PERIOD.as_millis();
+    RENEW_PERIOD - Duration::from_millis(u64::try_from(since_ms).unwrap_or(0))
+}
+
+async fn renew(api: &Api<Lease>, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
+    let now = MicroTime(now);
     let patch = json!({
         "metadata": { "ownerReferences": [owner(node, uid)] },
         "spec": {

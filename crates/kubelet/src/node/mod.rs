@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::{Change, Informers, api_message};
+use coracle_client::{Change, Informer, api_message};
 use coracle_plan::kubelet::eviction::Pressures;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -62,7 +62,10 @@ impl NodeReporter {
         state: Arc<NodeState>,
         api_address: SocketAddr,
     ) -> Self {
-        let capacity = capacity::Capacity::of_machine(&config.state_dir, config.pods_max);
+        let capacity = match &config.fake {
+            Some(fake) => capacity::Capacity::of_group(&fake.group),
+            None => capacity::Capacity::of_machine(&config.state_dir, config.pods_max),
+        };
         state.update_facts(|facts| {
             let left = capacity.allocatable(&config.settings);
             facts.allocatable_cpu_milli = i128::from(left.cpu_milli);
@@ -74,12 +77,15 @@ impl NodeReporter {
     }
 
     /// Works until shutdown.
-    pub(crate) async fn run(self, informers: Informers, shutdown: CancellationToken) {
+    pub(crate) async fn run(self, nodes: Informer<Node>, shutdown: CancellationToken) {
         let work = async {
-            self.register().await;
-            self.events.node_event(Type::Normal, "Starting", "Starting kubelet.");
-            let lease = lease::keep(&self.client, &self.config.node_name, self.state.uid.subscribe());
-            tokio::join!(lease, self.keep(informers));
+            let mut state = Box::<State>::default();
+            Box::pin(self.register(&mut state)).await;
+            if self.config.has_machine() {
+                self.events.node_event(Type::Normal, "Starting", "Starting kubelet.");
+            }
+            let lease = lease::keep(&self.client, &self.config, self.state.uid.subscribe());
+            tokio::join!(lease, self.keep(nodes, state));
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -88,10 +94,11 @@ impl NodeReporter {
     }
 
     /// Creates the Node, or brings an older one's metadata up to date, and notes its uid.
-    async fn register(&self) {
+    async fn register(&self, known: &mut State) {
         let (mut pause, mut state) = (RETRY.0, State::default());
+        (known.written, known.reported_at) = (None, None);
         loop {
-            match self.try_register().await {
+            match self.try_register(known).await {
                 Ok(node) => {
                     self.state.uid.send_replace(node.metadata.uid.unwrap_or_default());
                     return;
@@ -114,9 +121,10 @@ impl NodeReporter {
         self.state.ready.send_if_modified(|known| std::mem::replace(known, ready) != ready);
     }
 
-    async fn try_register(&self) -> Result<Node, kube::Error> {
+    async fn try_register(&self, state: &mut State) -> Result<Node, kube::Error> {
         let config = &self.config;
-        let health = Health::starting();
+        // A fake node brings its addresses along. Ready from its first write, it saves a second one and its events.
+        let health = if config.has_machine() { Health::starting() } else { self.check(state).await };
         let mut node = object::node(config);
         node.status = Some(object::status(
             config,
@@ -132,16 +140,21 @@ impl NodeReporter {
                 let params = PatchParams::default();
                 self.api.patch(&config.node_name, &params, &Patch::Strategic(patch)).await
             }
+            Ok(created) if health.ready() => {
+                (state.written, state.reported_at) = (node.status, Some(Instant::now()));
+                state.told = Some(Pressures::default());
+                self.state.ready.send_replace(true);
+                Ok(created)
+            }
             other => other,
         }
     }
 
     /// Keeps the status true; never ends.
-    async fn keep(&self, informers: Informers) {
-        let selector = format!("metadata.name={}", self.config.node_name);
-        let nodes = informers.get_filtered::<Node>(None, Some(&selector));
+    async fn keep(&self, nodes: Informer<Node>, mut state: Box<State>) {
         let mut changes = nodes.subscribe();
-        let mut state = State::default();
+        // A fake runtime never fails.
+        let period = if self.config.has_machine() { CHECK_PERIOD } else { REPORT_PERIOD };
         let mut pause = Duration::ZERO;
         let mut pressures = self.state.pressures.subscribe();
         let mut going_down = self.state.shutting_down.subscribe();
@@ -150,9 +163,7 @@ impl NodeReporter {
                 change = changes.next() => match change {
                     // Behind our back: come back as a new Node.
                     Some(Change::Deleted(_)) => {
-                        self.register().await;
-                        state.written = None;
-                        state.reported_at = None;
+                        Box::pin(self.register(&mut state)).await;
                         continue;
                     }
                     Some(change) => {
@@ -171,14 +182,14 @@ impl NodeReporter {
                 _ = going_down.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
-            while let Err(error) = self.check_and_report(&mut state).await {
+            while let Err(error) = Box::pin(self.check_and_report(&mut state)).await {
                 let message = api_message(&error);
                 tracing::warn!(%message, "the node's status cannot be written");
                 tokio::time::sleep(state.back_off()).await;
             }
             // A runtime that is about to come up is asked often, a healthy one now and then.
             let ready = *self.state.ready.borrow();
-            pause = if ready { CHECK_PERIOD } else { (pause * 2).clamp(RETRY.0, CHECK_PERIOD) };
+            pause = if ready { period } else { (pause * 2).clamp(RETRY.0, CHECK_PERIOD) };
         }
     }
 
@@ -209,6 +220,9 @@ impl NodeReporter {
         // The node lifecycle controller marks nodes that it has not heard of.
         let overruled = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
         if !due && !overruled && !object::differs(state.written.as_ref(), &status) {
+            self.state
+                .reported_ready
+                .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
             return Ok(());
         }
         let patch = Patch::Strategic(object::status_patch(&status, node.status.as_ref()));

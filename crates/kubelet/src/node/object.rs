@@ -22,6 +22,9 @@ use crate::volumes::local_path_dir;
 
 /// Images listed in the Node, the largest first; scheduling profits from no more.
 const IMAGES_MAX: usize = 50;
+/// What fake nodes are known by; and nothing answers at their addresses.
+const FAKE_LABELS: [&str; 2] =
+    ["coracle.dev/fake", "node.kubernetes.io/exclude-from-external-load-balancers"];
 
 /// Whether the node can run pods, and why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,8 +111,17 @@ pub(super) fn node(config: &Config) -> Node {
     ] {
         labels.insert(key.to_owned(), value.to_owned());
     }
-    let volumes = local_path_dir(config).to_string_lossy().into_owned();
-    let mut annotations = BTreeMap::from([(local_path::DIRECTORY.to_owned(), volumes)]);
+    let (mut annotations, mut spec) = (BTreeMap::new(), NodeSpec::default());
+    if let Some(fake) = &config.fake {
+        labels.extend(FAKE_LABELS.map(|key| (key.to_owned(), "true".to_owned())));
+        labels.extend(fake.group.labels.clone());
+        spec.taints = Some(fake.group.taints.clone());
+        spec.pod_cidr = Some(fake.pod_cidr.clone());
+        spec.pod_cidrs = Some(vec![fake.pod_cidr.clone()]);
+    } else {
+        let volumes = local_path_dir(config).to_string_lossy().into_owned();
+        annotations.insert(local_path::DIRECTORY.to_owned(), volumes);
+    }
     if let Some(address) = &config.tunnel_address {
         annotations.insert(TUNNEL_ADDRESS.to_owned(), address.clone());
     }
@@ -120,7 +132,7 @@ pub(super) fn node(config: &Config) -> Node {
             annotations: Some(annotations),
             ..ObjectMeta::default()
         },
-        spec: Some(NodeSpec::default()),
+        spec: Some(spec),
         ..Node::default()
     }
 }
@@ -142,18 +154,25 @@ pub(super) fn status(
     known: Option<&NodeStatus>,
     images: &Images,
 ) -> NodeStatus {
-    let now = now();
+    let now = whole_seconds(config.clock.now());
     let version = health.runtime_version.clone();
     let known_version = known.and_then(|s| s.node_info.as_ref());
     let version =
         version.or_else(|| known_version.map(|i| i.container_runtime_version.clone())).unwrap_or_default();
+    let stated = config.fake.iter().flat_map(|fake| &fake.group.capacity);
+    let with_extended = |mut resources: BTreeMap<_, _>| {
+        resources.extend(
+            stated.clone().filter(|(name, _)| is_extended(name)).map(|(a, b)| (a.clone(), b.clone())),
+        );
+        Some(resources)
+    };
     NodeStatus {
         addresses: Some(vec![
             address("InternalIP", config.node_ip.to_string()),
             address("Hostname", config.node_name.clone()),
         ]),
-        capacity: Some(capacity.resources()),
-        allocatable: Some(capacity.allocatable(&config.settings).resources()),
+        capacity: with_extended(capacity.resources()),
+        allocatable: with_extended(capacity.allocatable(&config.settings).resources()),
         conditions: Some(conditions(health, pressures, known, &now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(api_address.port()) }),
@@ -281,8 +300,7 @@ fn address(kind: &str, address: String) -> NodeAddress {
     NodeAddress { type_: kind.to_owned(), address }
 }
 
-fn now() -> Time {
-    let now = Timestamp::now();
+fn whole_seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
 

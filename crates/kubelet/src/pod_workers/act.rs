@@ -7,7 +7,6 @@ use std::time::Duration;
 use coracle_client::events::Type;
 use coracle_plan::kubelet::backoff::{CREATE, Failure, MOUNT, SANDBOX};
 use coracle_plan::kubelet::{Action, ApiDelete, Volumes, reason};
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{DeleteParams, Preconditions};
@@ -104,11 +103,13 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
             }
         }
     );
-    let now = Timestamp::now();
+    let now = state.clock.now();
     let mut ready = true;
     match mounted {
         None => {}
-        Some(Ok(())) => state.mounted(),
+        Some(Ok(())) if workers.config.has_machine() => state.mounted(),
+        // Nothing is there to be refreshed.
+        Some(Ok(())) => state.memory.volumes = Volumes::Mounted,
         Some(Err(error)) if state.refresh_at.is_some() => {
             // What the volumes showed before goes on being used.
             let message = error.to_string();
@@ -193,9 +194,10 @@ async fn clean_up(
             Ok(())
         }
         Action::UnmountVolumes => {
-            let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
-            let work = tokio::task::spawn_blocking(move || volumes::tear_down(&config, &uid));
-            work.await??;
+            if workers.config.has_machine() {
+                let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
+                tokio::task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
+            }
             state.memory.volumes = Volumes::Unmounted;
             state.refresh_at = None;
             Ok(())
@@ -226,7 +228,7 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
         Err(error) => {
             let previous = state.memory.resize_failure.as_ref();
             let failure =
-                Failure::after(previous, CREATE, "ResizeError", error.to_string(), Timestamp::now());
+                Failure::after(previous, CREATE, "ResizeError", error.to_string(), state.clock.now());
             let message = format!("Container {name} cannot be resized: {error}");
             workers.events.pod_event(&entry.id, state.path_of(name), Type::Warning, "ResizeError", &message);
             state.memory.resize_failure = Some(failure);
@@ -237,6 +239,9 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
 /// Removes the log and the termination message of a container that is gone. What cannot be removed now goes with
 /// the pod.
 async fn remove_traces(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
+    if !workers.config.has_machine() {
+        return;
+    }
     let dir = entry.id.log_dir(&workers.config.log_dir);
     let words = termination_message::file(&workers.config, &entry.id.uid, &container, attempt);
     let work = tokio::task::spawn_blocking(move || {
@@ -288,7 +293,7 @@ fn note_failure(
     } else if state.memory.failures.get(container).is_none_or(|last| last.reason != why) {
         workers.events.pod_event(&entry.id, path, Type::Normal, why, &message);
     }
-    state.memory.start_failed(container, why, message, Timestamp::now());
+    state.memory.start_failed(container, why, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {
         failure.volume_image = volume_image;
     }

@@ -56,7 +56,7 @@ pub(super) async fn refresh_container(
     };
     let record = match workers.runtime.container_status(id).await {
         Ok(status) => {
-            let mut record = convert::record(&status, &sandbox);
+            let mut record = convert::record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
             match before.filter(|before| before.state == ContainerPhase::Exited) {
                 // The files of a pod that is over may be gone.
@@ -79,7 +79,7 @@ pub(super) async fn refresh_container(
 
 /// Adds to the record of a container what it left to say, if it has ended.
 async fn add_termination_message(workers: &PodWorkers, state: &PodState, record: &mut ContainerRecord) {
-    if record.state != ContainerPhase::Exited {
+    if record.state != ContainerPhase::Exited || !workers.config.has_machine() {
         return;
     }
     let Some((id, container)) = PodId::of(&state.pod).zip(state.container(&record.name)) else { return };
@@ -97,7 +97,7 @@ pub(super) async fn refresh_sandbox(
     id: &str,
 ) -> Result<(), CallError> {
     let mut sandbox = match workers.runtime.sandbox_status(id).await {
-        Ok(status) => Some(convert::sandbox(&status)),
+        Ok(status) => Some(convert::sandbox(&status, &state.clock)),
         Err(error) if error.is_not_found() => None,
         Err(error) => return Err(error),
     };

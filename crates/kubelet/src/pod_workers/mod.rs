@@ -21,6 +21,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::config::Config;
 use crate::cri::Runtime;
@@ -51,17 +52,24 @@ pub(crate) struct PodWorkers {
 }
 
 impl PodWorkers {
-    /// Starts a worker for each pod that comes out of the queue; ends with the queue.
+    /// Starts a worker for each pod that comes out of the queue; they end with this future.
     pub(crate) async fn run(self: Arc<Self>, mut queue: mpsc::UnboundedReceiver<Arc<PodEntry>>) {
-        while let Some(entry) = queue.recv().await {
-            tokio::spawn(worker::run(Arc::clone(&self), entry));
+        let mut running = JoinSet::new();
+        loop {
+            tokio::select! {
+                entry = queue.recv() => match entry {
+                    Some(entry) => _ = running.spawn(worker::run(Arc::clone(&self), entry)),
+                    None => return,
+                },
+                Some(_) = running.join_next() => {}
+            }
         }
     }
 
     /// What the pod's earlier workers have left for the next one.
     fn worker(&self, entry: &PodEntry) -> Arc<tokio::sync::Mutex<Worker>> {
         let mut workers = self.workers.lock();
-        let new = || Arc::new(tokio::sync::Mutex::new(Worker::new(entry)));
+        let new = || Arc::new(tokio::sync::Mutex::new(Worker::new(entry, self.config.clock.clone())));
         Arc::clone(workers.entry(entry.id.uid.clone()).or_insert_with(new))
     }
 

@@ -32,7 +32,7 @@ pub(super) async fn set_up(
     state: &PodState,
 ) -> Result<(), VolumesError> {
     let Some(spec) = state.pod.spec.as_ref() else { return Ok(()) };
-    if spec.volumes.as_ref().is_none_or(Vec::is_empty) {
+    if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.has_machine() {
         return Ok(());
     }
     let sources = match volume_sources(workers, entry, state, spec).await {

@@ -63,7 +63,7 @@ pub(super) async fn create(
     }
     let id = workers.runtime.run_sandbox(config, handler).await?;
     let status = workers.runtime.sandbox_status(&id).await?;
-    Ok(convert::sandbox(&status))
+    Ok(convert::sandbox(&status, &state.clock))
 }
 
 /// The runtime's name for a RuntimeClass; empty for the default.

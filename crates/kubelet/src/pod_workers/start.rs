@@ -9,7 +9,6 @@ use coracle_plan::kubelet::env::{EnvInput, environment, expand_all, visible_serv
 use coracle_plan::kubelet::field::Addresses;
 use coracle_plan::kubelet::sources::of_environment;
 use coracle_plan::kubelet::{ContainerPhase, Sandbox, Stop, reason};
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::PodWorkers;
@@ -65,15 +64,18 @@ pub(super) async fn create(
     }
     let sandbox = sandbox(state)?;
     let environment = make_environment(workers, entry, state, sandbox, container, attempt).await?;
-    let mount_input = MountInput { uid: &entry.id.uid, environment: &environment, images: &scratch.volumes };
-    let mounts = volumes::mounts(&workers.config, spec, container, &mount_input)
-        .map_err(|e| config_error(e.to_string()))?;
-    let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt)
-        .map_err(|e| config_error(e.to_string()))?;
-    let facts = workers.node.facts();
-    let addresses = sandbox.pod_ips(Some(spec), &facts);
-    let hosts = hosts_file::mount(&workers.config, &entry.id, &state.pod, container, addresses)
-        .map_err(|e| config_error(e.to_string()))?;
+    let (mut mounts, mut own_files) = (Vec::new(), Vec::new());
+    if workers.config.has_machine() {
+        let input = MountInput { uid: &entry.id.uid, environment: &environment, images: &scratch.volumes };
+        mounts = volumes::mounts(&workers.config, spec, container, &input)
+            .map_err(|e| config_error(e.to_string()))?;
+        let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt);
+        own_files.extend(message.map_err(|e| config_error(e.to_string()))?);
+        let facts = workers.node.facts();
+        let addresses = sandbox.pod_ips(Some(spec), &facts);
+        let hosts = hosts_file::mount(&workers.config, &entry.id, &state.pod, container, addresses);
+        own_files.extend(hosts.map_err(|e| config_error(e.to_string()))?);
+    }
     let expanded = |list: &Option<Vec<String>>| {
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
         texts.map_err(|e| config_error(e.to_string()))
@@ -84,7 +86,7 @@ pub(super) async fn create(
         command: expanded(&container.command)?,
         args: expanded(&container.args)?,
         mounts,
-        own_files: message.into_iter().chain(hosts).collect(),
+        own_files,
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
@@ -137,7 +139,7 @@ pub(super) async fn start(
     let ends =
         state.containers.iter().filter(|c| c.name == name && c.id != id && c.state == ContainerPhase::Exited);
     let previous_end = ends.filter_map(|c| c.finished_at).max();
-    state.memory.started(name, previous_end, Timestamp::now());
+    state.memory.started(name, previous_end, state.clock.now());
     let given = state.container(name).and_then(|container| container.resources.clone());
     state.memory.applied.insert(id.clone(), given.unwrap_or_default());
     state.memory.pod_applied = state.pod.spec.as_ref().and_then(|spec| spec.resources.clone());

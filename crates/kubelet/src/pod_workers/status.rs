@@ -89,7 +89,7 @@ impl Written {
         pod: &Pod,
         wanted: PodStatus,
     ) -> Result<(), StatusError> {
-        let now = Timestamp::now();
+        let now = workers.config.clock.now();
         let waiting = self.failure.as_ref().filter(|f| f.waits(now));
         if let Some(failure) = waiting {
             return Err(StatusError::Waiting(failure.message.clone()));
@@ -98,7 +98,7 @@ impl Written {
         if is_static(pod) {
             match workers.mirrors.ensure(pod).await {
                 Ok(mirror) => uid = self.take_mirror(&mirror),
-                Err(error) => return Err(self.failed(error)),
+                Err(error) => return Err(self.failed(error, now)),
             }
         }
         let patch = status_patch(&uid, &self.newest(pod), &wanted);
@@ -110,7 +110,9 @@ impl Written {
         let answer = send(workers, &entry.id, patch);
         let error = match within(WRITE_LIMIT, answer).await {
             Ok((stored, json)) => {
-                let is_kept = !is_static(pod) && !stored.is_over(wanted.phase.as_deref());
+                let is_kept = workers.config.has_machine()
+                    && !is_static(pod)
+                    && !stored.is_over(wanted.phase.as_deref());
                 let is_first = self.newest(pod).start_time.is_none();
                 self.version = number(stored.resource_version.as_deref());
                 // What others have changed meanwhile comes with the pod itself.
@@ -139,11 +141,10 @@ impl Written {
             checkpoint::save_pod(&workers.config, &uid, &json);
             self.is_kept = true;
         }
-        Err(self.failed(error))
+        Err(self.failed(error, workers.config.clock.now()))
     }
 
-    fn failed(&mut self, error: ApiError) -> StatusError {
-        let now = Timestamp::now();
+    fn failed(&mut self, error: ApiError, now: Timestamp) -> StatusError {
         let failure = Failure::after(self.failure.as_ref(), API, "FailedStatus", error.to_string(), now);
         self.failure = Some(failure);
         error.into()

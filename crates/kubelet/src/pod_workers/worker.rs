@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
+use coracle_clock::Clock;
 use coracle_plan::kubelet::backoff::{API, Failure, add_seconds};
 use coracle_plan::kubelet::probe::{ContainerProbes, ProbeKind, Timing};
 use coracle_plan::kubelet::sources::{is_changing, refresh_after_s};
@@ -42,6 +43,7 @@ pub(crate) struct Worker {
 
 /// What is known of a pod.
 pub(super) struct PodState {
+    pub(super) clock: Clock,
     pub(super) pod: Arc<Pod>,
     pub(super) ephemeral: Vec<Container>,
     pub(super) gone: bool,
@@ -69,11 +71,12 @@ enum Rest {
 }
 
 impl Worker {
-    pub(super) fn new(entry: &PodEntry) -> Self {
+    pub(super) fn new(entry: &PodEntry, clock: Clock) -> Self {
         let pod = Arc::clone(&entry.observed().pod);
         let memory = Memory { first_seen: Some(entry.first_seen), ..Memory::default() };
         let state = PodState {
             ephemeral: pod.spec.as_ref().map(ephemeral).unwrap_or_default(),
+            clock,
             gone: false,
             since: entry.since,
             sandboxes: Vec::new(),
@@ -111,12 +114,15 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             Rest::Until(until) => until,
         };
         schedule_probes(&workers, &entry, &worker.state);
-        workers.pods.wake_after(&entry.id.uid, until.map(until_then));
+        workers.pods.wake_after(&entry.id.uid, until.map(|at| workers.config.clock.until(at)));
     }
 }
 
 /// Removes what a pod that is gone has logged.
 async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
+    if !workers.config.has_machine() {
+        return;
+    }
     let dir = entry.id.log_dir(&workers.config.log_dir);
     let work = tokio::task::spawn_blocking(move || files::remove_pod(&dir));
     if let Ok(Err(error)) = work.await {
@@ -124,17 +130,12 @@ async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
     }
 }
 
-/// The time from now to `at`.
-pub(super) fn until_then(at: Timestamp) -> Duration {
-    Duration::try_from(at.duration_since(Timestamp::now())).unwrap_or(Duration::ZERO)
-}
-
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Rest {
     let Worker { state, written } = worker;
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = look::look(workers, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "the runtime cannot be asked");
-            return Rest::Until(Some(add_seconds(Timestamp::now(), STUCK_PAUSE_S)));
+            return Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)));
         }
         state.begin_probes();
         let next = next_plan(workers, state, written);
@@ -147,18 +148,18 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Re
             return settle(workers, entry, state, written, next).await;
         }
         if !perform(workers, entry, state, written, &next).await {
-            return Rest::Until(Some(add_seconds(Timestamp::now(), STUCK_PAUSE_S)));
+            return Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)));
         }
         if entry.has_update() {
             return Rest::Until(None);
         }
     }
     tracing::warn!(pod = %entry.id.name, "a pod's plan does not come to an end");
-    Rest::Until(Some(add_seconds(Timestamp::now(), STUCK_PAUSE_S)))
+    Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)))
 }
 
 fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &Written) -> Plan {
-    let now = Timestamp::now();
+    let now = state.clock.now();
     let due = state.refresh_at.is_some_and(|at| at <= now);
     if due && !state.is_ending() && state.memory.volumes == Volumes::Mounted {
         state.memory.volumes = Volumes::Unmounted;
@@ -249,7 +250,7 @@ async fn settle(
     written: &mut Written,
     next: Plan,
 ) -> Rest {
-    let hold = next.hold_until.filter(|at| *at > Timestamp::now());
+    let hold = next.hold_until.filter(|at| *at > state.clock.now());
     let mut until = earliest(next.requeue_at, hold);
     if let (None, Some(status)) = (hold, next.status)
         && let Err(error) = written.write(workers, entry, &state.pod, status).await
@@ -292,7 +293,7 @@ fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
             let Some(probe) = kind.of(container) else { continue };
             let first = Timing::of(probe).next_run(record.started_at.unwrap_or(record.created_at), None);
             let key = ProbeKey { uid: entry.id.uid.clone(), container_id: record.id.clone(), kind };
-            workers.prober.ensure(key, until_then(first));
+            workers.prober.ensure(key, state.clock.until(first));
         }
     }
 }
@@ -302,7 +303,7 @@ impl PodState {
         if let Some(pod) = update.pod {
             // As in Kubernetes, an edit of the pod also brings in what its volumes show of other objects.
             if is_edited(&self.pod, &pod) && pod.spec.as_ref().is_some_and(is_changing) {
-                self.refresh_at = self.refresh_at.map(|_| Timestamp::now());
+                self.refresh_at = self.refresh_at.map(|_| self.clock.now());
             }
             self.ephemeral = pod.spec.as_ref().map(ephemeral).unwrap_or_default();
             self.pod = pod;
@@ -391,20 +392,20 @@ impl PodState {
             ApiDelete::Failed(failure) => Some(failure),
             _ => None,
         };
-        let failure = Failure::after(previous, API, "FailedDelete", message, Timestamp::now());
+        let failure = Failure::after(previous, API, "FailedDelete", message, self.clock.now());
         self.memory.delete = ApiDelete::Failed(failure);
     }
 
     /// Whether the deletion of the pod's object has failed and waits for its next attempt.
     pub(super) fn delete_is_waiting(&self) -> bool {
-        matches!(&self.memory.delete, ApiDelete::Failed(f) if f.waits(Timestamp::now()))
+        matches!(&self.memory.delete, ApiDelete::Failed(f) if f.waits(self.clock.now()))
     }
 
     /// Notes that the volumes have been set up just now.
     pub(super) fn mounted(&mut self) {
         self.memory.volumes = Volumes::Mounted;
         let after_s = self.pod.spec.as_ref().and_then(refresh_after_s);
-        self.refresh_at = after_s.map(|after_s| add_seconds(Timestamp::now(), after_s));
+        self.refresh_at = after_s.map(|after_s| add_seconds(self.clock.now(), after_s));
     }
 }
 

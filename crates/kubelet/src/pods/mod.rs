@@ -149,7 +149,7 @@ impl Pods {
         }
         let is_new = known.is_none();
         let entry = known.unwrap_or_else(|| {
-            let entry = Arc::new(PodEntry::new(id.clone(), Arc::clone(pod)));
+            let entry = Arc::new(PodEntry::new(id.clone(), Arc::clone(pod), self.config.clock.now()));
             entries.insert(id.uid.clone(), Arc::clone(&entry));
             entry
         });
@@ -312,19 +312,23 @@ impl Pods {
 
     /// Wakes pods when their time has come; never ends.
     pub(crate) async fn run_timers(&self) {
+        let mut jumps = self.config.clock.jumps();
         loop {
-            let uid = self.timers.next().await;
-            self.wake(&uid);
+            tokio::select! {
+                uid = self.timers.next() => self.wake(&uid),
+                // Also those without a timer: a worker may be about to set one by the earlier time.
+                () = jumps.next() => self.all().iter().for_each(|entry| self.update(entry, false, |_| {})),
+            }
         }
     }
 }
 
 impl PodEntry {
-    fn new(id: PodId, pod: Arc<Pod>) -> Self {
+    fn new(id: PodId, pod: Arc<Pod>, first_seen: Timestamp) -> Self {
         let observed = ObservedPod { pod, ..ObservedPod::default() };
         Self {
             id,
-            first_seen: Timestamp::now(),
+            first_seen,
             since: Instant::now(),
             inbox: Mutex::new(Inbox::default()),
             urgent: watch::Sender::new(0),

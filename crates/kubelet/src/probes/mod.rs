@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_client::events::Type;
+use coracle_clock::Clock;
 use coracle_plan::kubelet::probe::{ProbeKind, Timing, timeout_message, warm_up_ms};
 use coracle_plan::kubelet::{ContainerKind, ContainerPhase, containers, field_path};
 use jiff::Timestamp;
@@ -60,6 +61,7 @@ pub(crate) struct Prober {
     runtime: Runtime,
     events: EventRecorder,
     pods: Arc<Pods>,
+    clock: Clock,
     begun: Instant,
     timers: Timers<ProbeKey>,
     /// Probes that have a timer or are running, with what they found last.
@@ -72,11 +74,12 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    pub(crate) fn new(runtime: Runtime, events: EventRecorder, pods: Arc<Pods>) -> Self {
+    pub(crate) fn new(runtime: Runtime, events: EventRecorder, pods: Arc<Pods>, clock: Clock) -> Self {
         Self {
             runtime,
             events,
             pods,
+            clock,
             begun: Instant::now(),
             timers: Timers::new(),
             active: Mutex::new(HashMap::new()),
@@ -96,8 +99,15 @@ impl Prober {
 
     /// Runs probes as they become due; never ends.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut jumps = self.clock.jumps();
         loop {
-            let key = self.timers.next().await;
+            let key = tokio::select! {
+                key = self.timers.next() => key,
+                () = jumps.next() => {
+                    self.timers.expire_all();
+                    continue;
+                }
+            };
             let Ok(turn) = Arc::clone(&self.turns).acquire_owned().await else { return };
             let prober = Arc::clone(&self);
             tokio::spawn(async move {
@@ -175,8 +185,13 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
         return;
     };
     let timing = Timing::of(&target.probe);
+    // After a jump of the clock every probe is called, also one whose initial delay has not passed.
+    let early = prober.clock.until(timing.next_run(target.started_at, None));
+    if early > Duration::from_secs(1) {
+        return prober.timers.set(key, early);
+    }
     let outcome = attempt(prober, &key, &target, &timing).await;
-    let now = Timestamp::now();
+    let now = prober.clock.now();
     let period = Duration::from_secs(u64::try_from(timing.period_s).unwrap_or(1));
     let age_ms = now.as_millisecond().saturating_sub(target.started_at.as_millisecond());
     if matches!(outcome, Outcome::Refused(_))
@@ -260,6 +275,17 @@ async fn attempt(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
     let probe = &target.probe;
     let late = || timeout_message(probe, &target.place(), timing);
     let work = async {
+        if !prober.runtime.has_machine() {
+            return match prober
+                .runtime
+                .exec(&key.container_id, vec![key.kind.title().to_owned()], limit)
+                .await
+            {
+                Ok(done) if done.exit_code == 0 => Outcome::Success,
+                Ok(_) => Outcome::Failure("as the container's stage says".to_owned()),
+                Err(error) => Outcome::Unknown(error.to_string()),
+            };
+        }
         if let Some(action) = &probe.http_get {
             return match target.address(action.host.as_deref(), &action.port) {
                 Ok((host, port)) => http::probe(&prober.runtime, action, &host, port).await,

@@ -19,6 +19,7 @@
 //! | [`volume`] | which files does a projected volume hold? |
 //! | [`probe`] | when does a probe run, and what do its results mean? |
 //! | [`resize`] | which running containers get other resources? |
+//! | [`stage`] | what does a container of a fake node pretend to do? |
 //! | [`static_pod`] | what does a file of the node describe? |
 //! | [`unsupported`] | what does a pod ask for in vain? |
 //! | [`patch`] | which bytes bring the API server's status up to date? |
@@ -51,6 +52,7 @@ pub mod resize;
 mod restart;
 mod service_env;
 pub mod sources;
+pub mod stage;
 pub mod static_pod;
 mod status;
 #[cfg(test)]

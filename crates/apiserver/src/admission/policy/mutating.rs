@@ -9,7 +9,6 @@ use coracle_machinery::cel::CelValue;
 use coracle_machinery::decode;
 use coracle_machinery::managed::{self, Reset, Writer};
 use coracle_machinery::patch;
-use jiff::Timestamp;
 use serde_json::Value;
 
 use super::scope::{ExpressionError, Scope};
@@ -216,7 +215,7 @@ fn lay_over(
         api_version: &gvk.api_version(),
         subresource: "",
         reset: Reset::Except(&[]),
-        now: Timestamp::now(),
+        now: crate::clock::now(),
     };
     meta::set(&mut object, "managedFields", Value::Null);
     let made = managed::apply(Some(&object), &stated, schema, &gvk, &writer, true);

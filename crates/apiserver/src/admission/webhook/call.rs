@@ -60,6 +60,11 @@ pub(super) async fn call(
         "request": request,
     });
     let limit = hook.limit();
+    if let Some(faults) = &handles.faults
+        && !faults.outlasts_webhook(&hook.policy.name, limit).await
+    {
+        return Err(failed(&"injected fault: context deadline exceeded"));
+    }
     let mut answer = match &hook.way {
         Way::Server(Ok((server, path))) => {
             let answer = handles.outbound.ask(server, path, &body, limit).await;

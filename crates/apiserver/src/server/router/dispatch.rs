@@ -47,7 +47,7 @@ impl Front {
             return Box::pin(proxy::delegate(&self.registry, extension, parts, &user, body)).await;
         }
         if !info.is_resource {
-            return match self.config.extension.as_ref().filter(|e| e.path() == info.path) {
+            return match self.config.extensions.iter().find(|e| e.path() == info.path) {
                 Some(extension) => extend(&**extension, parts, info, user, body).await,
                 None => self.path(parts, info).await,
             };

@@ -1,0 +1,217 @@
+//! Faults on demand, for tests of an API server's clients: requests that are slow or fail, watches that expire,
+//! webhooks that hang.
+//!
+//! Only requests for resources are ever affected, so whatever removes a fault stays reachable. The cluster's own
+//! components are spared unless a fault names their user.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_api::status::Status;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{oneshot, watch};
+
+use crate::request::RequestInfo;
+
+/// Faults of one kind that are in force at a time; one more is refused.
+const FAULTS_MAX: usize = 256;
+/// How the users of the cluster's own components begin.
+const COMPONENTS: [&str; 3] = ["system:kube-", "system:node:", "system:apiserver"];
+/// The verbs of requests for resources.
+const VERBS: [&str; 8] = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
+
+/// The faults of a cluster's API servers. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Faults(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    requests: Mutex<Vec<RequestFault>>,
+    /// Tells delayed requests that faults were cleared.
+    cleared: watch::Sender<()>,
+    webhooks: watch::Sender<BTreeSet<String>>,
+    watches: Mutex<Vec<OpenWatch>>,
+}
+
+#[derive(Debug)]
+struct OpenWatch {
+    plural: String,
+    namespace: Option<String>,
+    user: String,
+    expire: oneshot::Sender<()>,
+}
+
+/// Selects requests; what is left out matches all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RequestMatch {
+    /// Plurals such as `pods`, which includes its subresources, or `pods/status`.
+    pub resources: Vec<String>,
+    /// The namespace that the request names.
+    pub namespace: Option<String>,
+    /// Who asks.
+    pub user: Option<String>,
+}
+
+/// Requests that are slow, or fail without any effect.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct RequestFault {
+    /// Which requests.
+    #[serde(rename = "match")]
+    pub matching: RequestMatch,
+    /// Verbs as roles have them; none is all.
+    pub verbs: Vec<String>,
+    /// How long they wait first, in milliseconds.
+    pub delay_ms: u64,
+    /// The HTTP status that they fail with.
+    pub status: Option<u16>,
+    /// For so many requests; otherwise until faults are cleared.
+    pub times: Option<u32>,
+}
+
+impl Faults {
+    /// Puts a fault into force. Of several that match a request, the oldest applies.
+    ///
+    /// # Errors
+    /// 400 for one that could never show, and beyond the most that there may be.
+    pub fn add(&self, fault: RequestFault) -> Result<(), Status> {
+        if let Some(verb) = fault.verbs.iter().find(|verb| !VERBS.contains(&verb.as_str())) {
+            return Err(Status::bad_request(format!("{verb:?} is none of the verbs {}", VERBS.join(", "))));
+        }
+        if fault.status.map_or(fault.delay_ms == 0, |code| !(400..600).contains(&code))
+            || fault.times == Some(0)
+        {
+            return Err(Status::bad_request(
+                "a fault needs a delay or a status from 400 to 599, at least once",
+            ));
+        }
+        let mut faults = self.0.requests.lock();
+        if faults.len() >= FAULTS_MAX {
+            return Err(too_many());
+        }
+        faults.push(fault);
+        Ok(())
+    }
+
+    /// Has calls of an admission webhook wait until they time out.
+    ///
+    /// # Errors
+    /// 400 beyond the most that there may be.
+    pub fn hang_webhook(&self, name: String) -> Result<(), Status> {
+        if self.0.webhooks.borrow().len() >= FAULTS_MAX {
+            return Err(too_many());
+        }
+        self.0.webhooks.send_modify(|names| _ = names.insert(name));
+        Ok(())
+    }
+
+    /// Ends open watches with 410, and tells how many.
+    pub fn expire_watches(&self, matching: &RequestMatch) -> usize {
+        let mut watches = self.0.watches.lock();
+        let expired = watches
+            .extract_if(.., |it| matching.matches(&it.plural, None, it.namespace.as_deref(), &it.user));
+        expired.filter_map(|watch| watch.expire.send(()).ok()).count()
+    }
+
+    /// The faults of requests that are in force, and the webhooks that hang.
+    #[must_use]
+    pub fn list(&self) -> (Vec<RequestFault>, Vec<String>) {
+        (self.0.requests.lock().clone(), self.0.webhooks.borrow().iter().cloned().collect())
+    }
+
+    /// Ends all faults. Requests and calls that wait go on.
+    pub fn clear(&self) {
+        self.0.requests.lock().clear();
+        self.0.webhooks.send_replace(BTreeSet::new());
+        self.0.cleared.send_replace(());
+    }
+
+    /// Delays or fails a request, if a fault says so.
+    pub(crate) async fn inject(&self, info: &RequestInfo, user: &str) -> Result<(), Status> {
+        let Some((fault, mut cleared)) = self.take(info, user) else { return Ok(()) };
+        let delay = Duration::from_millis(fault.delay_ms);
+        if !delay.is_zero() && Box::pin(tokio::time::timeout(delay, cleared.changed())).await.is_ok() {
+            return Ok(());
+        }
+        fault.status.map_or(Ok(()), |code| Err(failure(code)))
+    }
+
+    /// Waits while a webhook hangs; false if that is as long as `limit`.
+    pub(crate) async fn outlasts_webhook(&self, name: &str, limit: Duration) -> bool {
+        let mut hanging = self.0.webhooks.subscribe();
+        tokio::time::timeout(limit, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
+    }
+
+    /// Notes an open watch; the answer comes when it is to expire.
+    pub(crate) fn watch_opened(&self, info: &RequestInfo, user: &str) -> oneshot::Receiver<()> {
+        let (expire, expired) = oneshot::channel();
+        let mut watches = self.0.watches.lock();
+        // Those that have ended make room before the list grows.
+        if watches.len() == watches.capacity() {
+            watches.retain(|watch| !watch.expire.is_closed());
+        }
+        let (plural, namespace) = (info.plural.clone(), info.namespace.clone());
+        watches.push(OpenWatch { plural, namespace, user: user.to_owned(), expire });
+        expired
+    }
+
+    /// Counts a request against the first fault that matches it.
+    fn take(&self, info: &RequestInfo, user: &str) -> Option<(RequestFault, watch::Receiver<()>)> {
+        let mut faults = self.0.requests.lock();
+        let at = faults.iter().position(|fault| {
+            info.is_resource
+                && (fault.verbs.is_empty() || fault.verbs.iter().any(|verb| verb == info.verb.as_str()))
+                && fault.matching.matches(
+                    &info.plural,
+                    info.subresource.as_deref(),
+                    info.namespace.as_deref(),
+                    user,
+                )
+        })?;
+        faults[at].times = faults[at].times.map(|times| times - 1);
+        let fault = if faults[at].times == Some(0) { faults.remove(at) } else { faults[at].clone() };
+        Some((fault, self.0.cleared.subscribe()))
+    }
+}
+
+impl RequestMatch {
+    fn matches(&self, plural: &str, subresource: Option<&str>, namespace: Option<&str>, user: &str) -> bool {
+        let names = |resource: &String| match resource.split_once('/') {
+            Some((wanted, part)) => wanted == plural && Some(part) == subresource,
+            None => resource == plural,
+        };
+        (self.resources.is_empty() || self.resources.iter().any(names))
+            && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
+            && match &self.user {
+                Some(wanted) => wanted == user,
+                None => !COMPONENTS.iter().any(|prefix| user.starts_with(prefix)),
+            }
+    }
+}
+
+/// With the reason by which clients know such a status.
+fn failure(code: u16) -> Status {
+    let reason = match code {
+        400 => "BadRequest",
+        401 => "Unauthorized",
+        403 => "Forbidden",
+        404 => "NotFound",
+        409 => "Conflict",
+        410 => "Expired",
+        422 => "Invalid",
+        429 => "TooManyRequests",
+        500 => "InternalError",
+        503 => "ServiceUnavailable",
+        504 => "Timeout",
+        _ => "",
+    };
+    let status = Status::failure(code, reason, "injected fault");
+    if code == 429 { status.with_retry_after(1) } else { status }
+}
+
+fn too_many() -> Status {
+    Status::bad_request(format!("there may be at most {FAULTS_MAX} faults of a kind: clear them"))
+}

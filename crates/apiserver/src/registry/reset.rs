@@ -1,0 +1,121 @@
+//! The reset of a namespace, for tests: its objects leave the store at once, without admission, finalizers or
+//! grace periods. What every namespace has stays, so that the next test can create pods without waiting.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use coracle_api::meta;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use crate::registry::Registry;
+use crate::registry::change::ATTEMPTS_MAX;
+use crate::server::Extension;
+use crate::storage::key::prefix;
+use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
+
+/// Answers `POST {"namespace": NAME}`.
+pub(crate) struct NamespaceReset(pub(crate) Registry);
+
+impl Extension for NamespaceReset {
+    fn path(&self) -> &str {
+        crate::RESET_PATH
+    }
+
+    fn answer(
+        &self,
+        method: Method,
+        _: UserInfo,
+        body: Value,
+    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
+        Box::pin(async move {
+            if method != Method::POST {
+                return Err(Status::method_unknown());
+            }
+            self.0.reset(meta::text(&body, "namespace")).await?;
+            Ok((StatusCode::OK, json!({})))
+        })
+    }
+}
+
+impl Registry {
+    async fn reset(&self, namespace: &str) -> Result<(), Status> {
+        if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
+            return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
+        }
+        self.0.lister.lookup_newest("", "namespaces", "", namespace).await?;
+        self.remove_services(namespace).await?;
+        let index = self.resources();
+        let rows = index.rows().filter(|row| row.resource.is_namespaced() && row.resource.is_stored());
+        let kinds = rows.map(|row| (prefix(&row.stored.group, &row.stored.plural), &row.stored));
+        let mut kinds: BTreeMap<_, _> = kinds.collect();
+        kinds.remove(&prefix("", "services"));
+        // Pods go last, so that their controllers first learn that their owners are gone.
+        let pods = kinds.remove_entry(&prefix("", "pods"));
+        let deletions = |(prefix, kind): (String, &std::sync::Arc<crate::resources::StoredKind>)| {
+            all_but(&format!("{prefix}{namespace}/"), kept(&kind.group, &kind.plural, namespace))
+        };
+        let others: Vec<Op> = kinds.into_iter().flat_map(deletions).collect();
+        let pods: Vec<Op> = pods.into_iter().flat_map(deletions).collect();
+        for some in others.chunks(TXN_OPS_MAX).chain([&*pods]) {
+            let request = TxnRequest { success: some.to_vec(), ..TxnRequest::default() };
+            let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
+            self.0.storage.wait_for_cache(done.revision).await;
+        }
+        Ok(())
+    }
+
+    /// One by one, since each gives back its addresses and ports.
+    async fn remove_services(&self, namespace: &str) -> Result<(), Status> {
+        let index = self.resources();
+        let Some(row) = index.find_stored("", "services") else { return Ok(()) };
+        let services = self.0.lister.newest_in("", "services", namespace).await?;
+        for service in services.iter().filter(|it| kept("", "services", namespace) != Some(it.name())) {
+            let key = row.key(namespace, service.name())?;
+            let mut found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
+            for _ in 0..ATTEMPTS_MAX {
+                let Some(current) = found.take() else { break };
+                let before = row.stored.decode(&current)?.0.value()?;
+                if let TxnOutcome::Conflict(newer) =
+                    self.remove(row, &key, current.mod_revision, &before).await?
+                {
+                    found = newer;
+                }
+            }
+            if found.is_some() {
+                return Err(Status::modified("", "services", service.name()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The object of a kind that the cluster itself puts into a namespace.
+fn kept(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
+    match (group, plural) {
+        ("", "serviceaccounts") => Some("default"),
+        ("", "configmaps") => Some("kube-root-ca.crt"),
+        ("", "services" | "endpoints") | ("discovery.k8s.io", "endpointslices") if namespace == "default" => {
+            Some("kubernetes")
+        }
+        _ => None,
+    }
+}
+
+/// Deletes the keys below a prefix that ends with a slash, but for one name.
+fn all_but(prefix: &str, name: Option<&str>) -> Vec<Op> {
+    let key = |rest: &str| Bytes::from(format!("{prefix}{rest}"));
+    // The character after the slash.
+    let end = Bytes::from(format!("{}0", prefix.trim_end_matches('/')));
+    let ranges = match name {
+        None => vec![KeyRange::Range(key(""), end)],
+        Some(name) => {
+            vec![KeyRange::Range(key(""), key(name)), KeyRange::Range(key(&format!("{name}\0")), end)]
+        }
+    };
+    ranges.into_iter().map(|range| Op::Delete(DeleteRequest { range, prev_kv: false })).collect()
+}

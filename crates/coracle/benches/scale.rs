@@ -1,0 +1,111 @@
+//! A large cluster of fake nodes: what an idle node costs, and how fast pods are bound.
+//!
+//! `CORACLE_BENCH_NODES` (5,000) and `CORACLE_BENCH_PODS` (10,000) are the sizes. Each sort of pod has a cluster of
+//! its own: plain ones, ones that spread over zones, and ones that keep away from each other's hosts, in groups of
+//! `CORACLE_BENCH_GROUP` (1,000). The rate counts from the first create to the last binding, while the same
+//! process starts the pods and this one makes them. An idle cluster is watched for `CORACLE_BENCH_IDLE_S` (30).
+#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+
+mod up;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use http::Request;
+use kube::Client;
+use serde_json::{Value, json};
+
+use up::{Figures, Up, medians, number};
+
+/// Creates that are under way at a time.
+const IN_FLIGHT: usize = 64;
+/// How long a new cluster is left to write its events.
+const SETTLE: Duration = Duration::from_secs(10);
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+fn main() {
+    coracle_pki::tls::install();
+    medians(one_run);
+}
+
+fn one_run() -> Figures {
+    let (nodes, pods) = (number("CORACLE_BENCH_NODES", 5000), number("CORACLE_BENCH_PODS", 10_000));
+    let mut figures = idle(nodes);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    for sort in ["plain", "topology spread", "anti-affinity"] {
+        let (_, up, kubeconfig) = Up::ephemeral(&["--fake-nodes", &nodes.to_string()]);
+        std::thread::sleep(SETTLE);
+        let before = up.cpu_s();
+        let (bound_s, running_s) = runtime.block_on(place(&kubeconfig, sort, pods, nodes));
+        figures.push((format!("{sort}: bound (pods/s)"), pods as f64 / bound_s));
+        figures.push((format!("{sort}: Running (pods/s)"), pods as f64 / running_s));
+        figures.push((format!("{sort}: CPU per pod (ms)"), (up.cpu_s() - before) * 1e3 / pods as f64));
+        figures.push((format!("{sort}: RSS (MB)"), up.rss_mb()));
+        up.stop();
+    }
+    figures
+}
+
+fn idle(nodes: usize) -> Figures {
+    let (_, empty, _) = Up::ephemeral(&["--fake-nodes", "1"]);
+    let (ready_ms, up, _) = Up::ephemeral(&["--fake-nodes", &nodes.to_string()]);
+    std::thread::sleep(SETTLE);
+    let (watched, before) = (Duration::from_secs(number("CORACLE_BENCH_IDLE_S", 30) as u64), up.cpu_s());
+    std::thread::sleep(watched);
+    let figures = vec![
+        ("all nodes Ready (ms)".to_owned(), ready_ms),
+        ("idle: CPU (% of a core)".to_owned(), (up.cpu_s() - before) / watched.as_secs_f64() * 100.0),
+        ("idle: RSS per node (KB)".to_owned(), (up.rss_mb() - empty.rss_mb()) * 1e3 / nodes as f64),
+    ];
+    up.stop();
+    empty.stop();
+    figures
+}
+
+/// Seconds until all pods are bound, and until all are Running.
+async fn place(kubeconfig: &Path, sort: &str, pods: usize, nodes: usize) -> (f64, f64) {
+    let client = coracle_client::remote(kubeconfig, "bench").await.unwrap();
+    let groups = pods.div_ceil(number("CORACLE_BENCH_GROUP", 1000).min(nodes));
+    let began = Instant::now();
+    let create = async |index: usize| {
+        let body = pod(sort, index, index % groups).to_string().into_bytes();
+        let request = Request::post(PODS).header("content-type", "application/json").body(body);
+        client.request_text(request.unwrap()).await.unwrap();
+    };
+    futures::stream::iter(0..pods).for_each_concurrent(IN_FLIGHT, create).await;
+    until_none(&client, "spec.nodeName%3D").await;
+    let bound_s = began.elapsed().as_secs_f64();
+    until_none(&client, "status.phase%3DPending").await;
+    (bound_s, began.elapsed().as_secs_f64())
+}
+
+/// Waits until no pod has these fields. A watch would take more of the machine than the question.
+async fn until_none(client: &Client, fields: &str) {
+    loop {
+        let request = Request::get(format!("{PODS}?limit=1&fieldSelector={fields}")).body(Vec::new());
+        let list: Value = client.request(request.unwrap()).await.unwrap();
+        if list["items"].as_array().unwrap().is_empty() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn pod(sort: &str, index: usize, group: usize) -> Value {
+    let labels = json!({"app": format!("app-{group}")});
+    let requests = json!({"cpu": "100m", "memory": "100Mi"});
+    let mut spec =
+        json!({"containers": [{"name": "c", "image": "app:v1", "resources": {"requests": requests}}]});
+    if sort == "topology spread" {
+        spec["topologySpreadConstraints"] = json!([{
+            "maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": {"matchLabels": labels},
+        }]);
+    } else if sort == "anti-affinity" {
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": labels}});
+        spec["affinity"] =
+            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    }
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("p-{index}"), "labels": labels}, "spec": spec})
+}

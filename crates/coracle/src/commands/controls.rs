@@ -1,0 +1,58 @@
+//! `coracle fault`, `clock`, `reset` and `snapshot`.
+
+use anyhow::{Context as _, Result};
+
+use crate::cli::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
+use crate::controls::{Controls, Fault, RequestFault, RequestMatch};
+use crate::images::kubeconfig_path;
+use crate::server::agent;
+
+pub(super) async fn run(command: ControlCommand) -> Result<()> {
+    match command {
+        ControlCommand::Fault { cluster, command } => fault(&connect(cluster).await?, command).await,
+        ControlCommand::Reset { cluster, namespace } => {
+            connect(cluster).await?.reset_namespace(&namespace).await
+        }
+        ControlCommand::Snapshot { cluster, directory } => connect(cluster).await?.snapshot(&directory).await,
+        ControlCommand::Clock { cluster, advance } => {
+            let controls = connect(cluster).await?;
+            let now = match advance {
+                Some(by) => controls.advance(by).await?,
+                None => controls.now().await?,
+            };
+            println!("{}", coracle_api::time::seconds(now));
+            Ok(())
+        }
+    }
+}
+
+async fn connect(cluster: TargetCluster) -> Result<Controls> {
+    let given = cluster.kubeconfig.filter(|path| !path.as_os_str().is_empty());
+    let given = given.context("name the cluster with --kubeconfig or KUBECONFIG")?;
+    let kubeconfig = kubeconfig_path(Some(&given), &given);
+    Ok(Controls::new(coracle_client::remote(&kubeconfig, &agent("controls")).await?))
+}
+
+async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
+    let of = |MatchArgs { resources, namespace, user }| RequestMatch { resources, namespace, user };
+    let fault = match command {
+        FaultCommand::NodeDown { name } => Fault::NodeDown(name),
+        FaultCommand::NodeUp { name } => Fault::NodeUp(name),
+        FaultCommand::Webhook { name } => Fault::Webhook(name),
+        FaultCommand::Api { matching, verbs, delay, status, times } => {
+            let delay_ms = delay.unwrap_or_default().as_millis().try_into()?;
+            Fault::Api(RequestFault { matching: of(matching), verbs, delay_ms, status, times })
+        }
+        FaultCommand::ExpireWatches(matching) => {
+            let injected = controls.inject(Fault::ExpireWatches(of(matching))).await?;
+            println!("watches expired: {}", injected.expired_watches);
+            return Ok(());
+        }
+        FaultCommand::Ls => {
+            println!("{}", serde_json::to_string_pretty(&controls.faults().await?)?);
+            return Ok(());
+        }
+        FaultCommand::Clear => return controls.clear_faults().await,
+    };
+    controls.inject(fault).await.map(drop)
+}

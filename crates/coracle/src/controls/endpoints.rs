@@ -1,0 +1,161 @@
+//! The server's side of the controls: one path each for faults, the clock and snapshots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::Extension;
+use coracle_apiserver::config::COMPACT_EVERY;
+use coracle_apiserver::faults::Faults;
+use coracle_clock::Clock;
+use coracle_pki::Pki;
+use coracle_store::Kv;
+use futures::future::{BoxFuture, join_all};
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::{ActiveFaults, CLOCK, FAULTS, Fault, Injected, SNAPSHOT, Taken, Time};
+use crate::nodes::{Switch, Switches};
+use crate::snapshot::{self, Snapshot};
+
+/// From so many fake nodes on the store keeps [`SHORT_HISTORY`] only. It is in memory, where five minutes of their
+/// Leases would take more than the nodes themselves.
+const MANY_NODES: u16 = 500;
+/// A list whose pages take longer than this gets 410.
+const SHORT_HISTORY: Duration = Duration::from_secs(20);
+
+/// What the masters and nodes of one ephemeral cluster share for tests.
+#[derive(Debug, Clone)]
+pub struct TestTools {
+    pub(crate) clock: Clock,
+    pub(crate) faults: Faults,
+    pub(crate) switches: Switches,
+    /// For how long the store keeps past revisions.
+    pub(crate) history: Duration,
+    /// What a snapshot takes from the cluster's directory.
+    pub(crate) files: snapshot::Files,
+    /// What the cluster starts from.
+    pub(crate) origin: Option<Arc<Snapshot>>,
+}
+
+struct Endpoint {
+    path: &'static str,
+    tools: TestTools,
+    kv: Arc<dyn Kv>,
+    pki: Arc<Pki>,
+}
+
+impl TestTools {
+    /// Those of a cluster that starts empty, or with the time and the compiled code of a snapshot.
+    pub(crate) fn new(
+        files: snapshot::Files,
+        origin: Option<Snapshot>,
+        fake_nodes: u16,
+    ) -> anyhow::Result<Self> {
+        let clock = Clock::movable();
+        if let Some(snapshot) = &origin {
+            clock.advance(snapshot.clock_offset())?;
+            snapshot.restore_code(files.images.code())?;
+        }
+        Ok(Self {
+            clock,
+            faults: Faults::default(),
+            switches: Switches::default(),
+            history: if fake_nodes < MANY_NODES { COMPACT_EVERY } else { SHORT_HISTORY },
+            files,
+            origin: origin.map(Arc::new),
+        })
+    }
+
+    /// The paths that a master serves.
+    pub(crate) fn extensions(&self, kv: &Arc<dyn Kv>, pki: &Arc<Pki>) -> [Arc<dyn Extension>; 3] {
+        let tools = Self { origin: None, ..self.clone() };
+        [FAULTS, CLOCK, SNAPSHOT].map(|path| {
+            Arc::new(Endpoint { path, tools: tools.clone(), kv: Arc::clone(kv), pki: Arc::clone(pki) }) as _
+        })
+    }
+
+    /// For the node lifecycle controller.
+    pub(crate) fn last_heard(&self) -> coracle_controllers::LastHeard {
+        let (switches, clock) = (self.switches.clone(), self.clock.clone());
+        Arc::new(move |name, heard_at| switches.last_heard(name, heard_at, &clock))
+    }
+
+    async fn inject(&self, fault: Fault) -> Result<Injected, Status> {
+        match fault {
+            Fault::NodeDown(name) => self.switch(&name)?.turn_off().await,
+            Fault::NodeUp(name) => self.switch(&name)?.turn_on().await,
+            Fault::Api(fault) => self.faults.add(fault)?,
+            Fault::Webhook(name) => self.faults.hang_webhook(name)?,
+            Fault::ExpireWatches(matching) => {
+                return Ok(Injected { expired_watches: self.faults.expire_watches(&matching) });
+            }
+        }
+        Ok(Injected::default())
+    }
+
+    fn switch(&self, name: &str) -> Result<Switch, Status> {
+        let switch = self.switches.get(name);
+        switch.ok_or_else(|| Status::bad_request(format!("this cluster's process runs no node {name:?}")))
+    }
+
+    fn active(&self) -> ActiveFaults {
+        let (api, webhooks) = self.faults.list();
+        ActiveFaults { nodes_down: self.switches.off(), api, webhooks }
+    }
+
+    async fn clear(&self) -> ActiveFaults {
+        self.faults.clear();
+        let off: Vec<Switch> =
+            self.switches.off().iter().filter_map(|name| self.switches.get(name)).collect();
+        join_all(off.iter().map(Switch::turn_on)).await;
+        self.active()
+    }
+
+    fn advance(&self, body: &Value) -> Result<Time, Status> {
+        let text = coracle_api::meta::text(body, "advance");
+        if text.starts_with('-') {
+            return Err(Status::bad_request("a clock only moves forward"));
+        }
+        let by = coracle_api::time::duration(text).map_err(Status::bad_request)?;
+        self.clock.advance(by).map_err(|error| Status::bad_request(error.to_string()))?;
+        Ok(Time { now: self.clock.now() })
+    }
+}
+
+impl Extension for Endpoint {
+    fn path(&self) -> &str {
+        self.path
+    }
+
+    fn answer(
+        &self,
+        method: Method,
+        _: UserInfo,
+        body: Value,
+    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
+        let tools = &self.tools;
+        Box::pin(async move {
+            let answer = match (self.path, method) {
+                (FAULTS, Method::GET) => json!(tools.active()),
+                (FAULTS, Method::POST) => {
+                    let fault = serde_json::from_value(body)
+                        .map_err(|error| Status::bad_request(error.to_string()))?;
+                    json!(tools.inject(fault).await?)
+                }
+                (FAULTS, Method::DELETE) => json!(tools.clear().await),
+                (CLOCK, Method::GET) => json!(Time { now: tools.clock.now() }),
+                (CLOCK, Method::POST) => json!(tools.advance(&body)?),
+                (SNAPSHOT, Method::POST) => {
+                    let taken =
+                        snapshot::take(&*self.kv, self.pki.keys(), tools.clock.offset(), tools.files.clone());
+                    let path = taken.await.map_err(|error| Status::internal(format_args!("{error:#}")))?;
+                    serde_json::to_value(Taken { path }).map_err(Status::internal)?
+                }
+                _ => return Err(Status::method_unknown()),
+            };
+            Ok((StatusCode::OK, answer))
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! Snapshots of ephemeral clusters: a directory from which any number of others start.
+//!
+//! | entry | content |
+//! |---|---|
+//! | `state.json` | `version` (1), the cluster's `keys`, how far its clock is ahead, and the store's keys and values |
+//! | `images/`, `registry/`, `image-pulls.json` | as in the cluster's directory |
+//! | `code/` | a code cache, with the compiled code of those images |
+//!
+//! What describes the run and not the state is left out: Nodes, Pods, Events and Leases. A start must never change
+//! a snapshot.
+
+use std::collections::HashSet;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use coracle_apiserver::key_prefix;
+use coracle_images::CodeCache;
+use coracle_pki::Keys;
+use coracle_store::{KeyRange, Kv, Op, PutRequest, REQUEST_BYTES_MAX, RangeRequest, TXN_OPS_MAX, TxnRequest};
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::datadir::write_private;
+
+const VERSION: u32 = 1;
+const STATE: &str = "state.json";
+const CODE: &str = "code";
+/// What is taken from the cluster's directory as it is.
+const FILES: [&str; 3] = ["images", "registry", "image-pulls.json"];
+/// The resources that are left out.
+const TRANSIENT: [(&str, &str); 4] =
+    [("", "nodes"), ("", "pods"), ("", "events"), ("coordination.k8s.io", "leases")];
+/// Files from this size on are linked where that is possible. They are blobs, which nobody changes in place.
+const LINKED_BYTES_MIN: u64 = 64 << 10;
+/// Transactions of a restore that are under way at a time, and so are committed together.
+const RESTORES_MAX: usize = 32;
+
+/// A snapshot that was read.
+#[derive(Debug)]
+pub struct Snapshot {
+    dir: PathBuf,
+    state: State,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct State {
+    version: u32,
+    keys: Keys,
+    clock_offset_ms: u64,
+    /// Values in base64.
+    entries: Vec<(String, String)>,
+}
+
+/// The directory and the images of a cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Files {
+    pub(crate) dir: PathBuf,
+    pub(crate) images: coracle_images::Store,
+}
+
+impl Snapshot {
+    /// Reads the state of the snapshot in `dir`.
+    ///
+    /// # Errors
+    /// When there is none, or it is of another version.
+    pub fn open(dir: &Path) -> Result<Self> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        let none = || format!("{} is no snapshot of `coracle snapshot`", dir.display());
+        let text = fs::read_to_string(dir.join(STATE)).with_context(none)?;
+        let state = serde_json::from_str::<State>(&text);
+        let version = match &state {
+            Ok(state) => state.version,
+            Err(_) => serde_json::from_str::<Versioned>(&text).with_context(none)?.version,
+        };
+        ensure!(
+            version == VERSION,
+            "{} is a snapshot of another version of Coracle: take it again",
+            dir.display()
+        );
+        Ok(Self { dir: dir.to_owned(), state: state.with_context(none)? })
+    }
+
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.state.keys
+    }
+
+    pub(crate) fn clock_offset(&self) -> Duration {
+        Duration::from_millis(self.state.clock_offset_ms)
+    }
+
+    /// Puts its images into the directory of a cluster that has none yet.
+    pub(crate) fn restore_files(&self, to: &Path) -> Result<()> {
+        copy_files(&self.dir, to)
+    }
+
+    /// Adds its compiled code to a cache.
+    pub(crate) fn restore_code(&self, to: &CodeCache) -> Result<()> {
+        Ok(CodeCache::open(Some(&self.dir.join(CODE)))?.copy_to(to, |_| true)?)
+    }
+
+    /// Writes its objects to an empty store.
+    pub(crate) async fn restore_store(&self, kv: &dyn Kv) -> Result<()> {
+        let (mut requests, mut bytes) = (Vec::<TxnRequest>::new(), 0);
+        for (key, value) in &self.state.entries {
+            let value = STANDARD.decode(value).with_context(|| format!("the snapshot's {key} is damaged"))?;
+            let size = key.len() + value.len();
+            // Half of the limit leaves room for what each operation adds.
+            if bytes + size > REQUEST_BYTES_MAX / 2
+                || requests.last().is_none_or(|it| it.success.len() == TXN_OPS_MAX)
+            {
+                requests.push(TxnRequest::default());
+                bytes = 0;
+            }
+            bytes += size;
+            if let Some(request) = requests.last_mut() {
+                request.success.push(Op::Put(PutRequest::new(key.clone(), value)));
+            }
+        }
+        for some in requests.chunks(RESTORES_MAX) {
+            try_join_all(some.iter().map(|request| kv.txn(request.clone())))
+                .await
+                .context("restoring the snapshot")?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a snapshot below the cluster's directory, and tells where.
+pub(crate) async fn take(kv: &dyn Kv, keys: Keys, clock_offset: Duration, files: Files) -> Result<PathBuf> {
+    // Objects first: the images that they name are there by then.
+    let stored = kv.range(RangeRequest::new(KeyRange::prefix("/coracle/"))).await?.kvs;
+    let transient = TRANSIENT.map(|(group, plural)| key_prefix(group, plural));
+    let (volumes, provisioner) =
+        (key_prefix("", "persistentvolumes"), coracle_plan::storage::local_path::PROVISIONER);
+    let mut entries = Vec::new();
+    for entry in stored.iter().filter(|entry| entry.lease == 0) {
+        let key = String::from_utf8(entry.key.to_vec())?;
+        if let Some(name) = key.strip_prefix(&volumes) {
+            let is_local = String::from_utf8_lossy(&entry.value).contains(provisioner);
+            ensure!(
+                !is_local,
+                "PersistentVolume {name} has its files on a node, which a snapshot does not keep"
+            );
+        }
+        if !transient.iter().any(|prefix| key.starts_with(prefix)) {
+            entries.push((key, STANDARD.encode(&entry.value)));
+        }
+    }
+    let state =
+        State { version: VERSION, keys, clock_offset_ms: clock_offset.as_millis().try_into()?, entries };
+    tokio::task::spawn_blocking(move || write(&state, &files)).await?
+}
+
+fn write(state: &State, Files { dir, images }: &Files) -> Result<PathBuf> {
+    let private = fs::Permissions::from_mode(0o700);
+    let to = tempfile::Builder::new().prefix("snapshot-").permissions(private).tempdir_in(dir)?;
+    copy_files(dir, to.path())?;
+    let modules: HashSet<_> = images
+        .list()
+        .iter()
+        .filter_map(|info| images.image(info).ok())
+        .flat_map(|image| image.modules)
+        .map(|module| module.digest)
+        .collect();
+    images
+        .code()
+        .copy_to(&CodeCache::open(Some(&to.path().join(CODE)))?, |module| modules.contains(module))?;
+    write_private(&to.path().join(STATE), &serde_json::to_string(state)?)?;
+    Ok(to.keep())
+}
+
+/// Moves a snapshot, also to another file system. A part of one is never found under the new name.
+pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
+    // The path comes from a server: nothing else of this user's is to be moved on its word.
+    let is_named = from.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"snapshot-"));
+    if !is_named || !from.join(STATE).is_file() {
+        return Err(io::Error::other("the cluster does not run on this machine, as this user"));
+    }
+    let to = std::path::absolute(to)?;
+    let parent = to.parent().unwrap_or(&to);
+    fs::create_dir_all(parent)?;
+    if fs::rename(from, &to).is_ok() {
+        return Ok(());
+    }
+    let partial = tempfile::tempdir_in(parent)?;
+    copy(from, &partial.path().join("snapshot"))?;
+    fs::rename(partial.path().join("snapshot"), &to)?;
+    fs::remove_dir_all(from)
+}
+
+fn copy_files(from: &Path, to: &Path) -> Result<()> {
+    for name in FILES.iter().filter(|name| from.join(name).exists()) {
+        copy(&from.join(name), &to.join(name))
+            .with_context(|| format!("cannot copy {}", from.join(name).display()))?;
+    }
+    Ok(())
+}
+
+/// Copies a file, a link or a tree. What is copied is this user's to change, also from a snapshot that is read-only.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = match from.symlink_metadata() {
+        // A temporary file of a cluster that runs.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        metadata => metadata?,
+    };
+    let mode = metadata.permissions().mode();
+    if metadata.is_symlink() {
+        std::os::unix::fs::symlink(fs::read_link(from)?, to)
+    } else if metadata.is_dir() {
+        fs::create_dir(to)?;
+        fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o700))?;
+        fs::read_dir(from)?
+            .try_for_each(|entry| entry.and_then(|it| copy(&it.path(), &to.join(it.file_name()))))
+    } else if metadata.len() >= LINKED_BYTES_MIN && fs::hard_link(from, to).is_ok() {
+        Ok(())
+    } else {
+        fs::copy(from, to)?;
+        fs::set_permissions(to, fs::Permissions::from_mode(mode | 0o600))
+    }
+}

@@ -1,0 +1,129 @@
+//! Fake nodes: this kubelet over a runtime that only pretends, thousands of times in one process.
+//!
+//! Registration, Lease, admission of pods, pod workers, probes and statuses are those of any node. Whatever needs
+//! a machine is left out: volumes, logs, eviction, the node API. A fake node must own no socket, file, thread or
+//! watch, and all of them share one client and one queue of events.
+
+mod runtime;
+mod service;
+mod spec;
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_client::Informers;
+use coracle_client::events::Recorder;
+use coracle_clock::Clock;
+use coracle_cri::{Channel, Services};
+use coracle_plan::kubelet::stage::Stage;
+use kube::Client;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::image_pulls::ImagePulls;
+use crate::informers::NodeInformers;
+use crate::service::Service;
+use runtime::FakeRuntime;
+pub use spec::{FakeSpec, InvalidSpec, NodeGroup};
+
+/// The most fake nodes of a cluster: so many ranges of 256 addresses has [`POD_ADDRESSES`].
+pub const FAKE_NODES_MAX: u16 = 1 << 14;
+/// Where the ranges of pods begin: `100.64.0.0/10`, apart from those of real nodes.
+const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
+/// Where the addresses of nodes begin: `198.18.0.0/15` is reserved for benchmarks (RFC 2544).
+const NODE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+/// Nodes renew their Leases in so many batches per period. A batch shares its wake-ups and its commit.
+const HEARTBEAT_BATCHES: u16 = 40;
+/// The time between two batches: together they are a Lease's period.
+const HEARTBEAT_STEP: Duration = Duration::from_millis(250);
+
+/// Makes the kubelets of a cluster's fake nodes.
+pub struct FakeNodes {
+    groups: Vec<Arc<NodeGroup>>,
+    zones: Vec<String>,
+    stages: Arc<[Stage]>,
+    template: Config,
+    client: Client,
+    informers: Informers,
+    recorder: Recorder,
+    network: Channel,
+    begun: Instant,
+}
+
+/// What a kubelet is told about its fake node.
+#[derive(Clone)]
+pub struct FakeNode {
+    pub(crate) group: Arc<NodeGroup>,
+    pub(crate) pod_cidr: String,
+    pub(crate) recorder: Recorder,
+    /// Its Lease is renewed whole periods after this.
+    pub(crate) heartbeat_origin: Instant,
+}
+
+impl FakeNodes {
+    /// `client` acts for all of them, and so needs the rights of every node. Must be called inside a tokio
+    /// runtime.
+    #[must_use]
+    pub fn new(spec: FakeSpec, client: Client, informers: Informers, clock: Clock) -> Self {
+        // Nothing can be made below a file, should any code try.
+        let nowhere = PathBuf::from("/dev/null/fake");
+        let groups = spec.nodes.into_iter().map(Arc::new);
+        Self {
+            groups: groups.flat_map(|group| vec![Arc::clone(&group); usize::from(group.weight)]).collect(),
+            zones: spec.zones,
+            stages: spec.stages.into(),
+            recorder: Recorder::new(client.clone(), "kubelet", "").with_clock(clock.clone()),
+            template: Config { state_dir: nowhere.clone(), log_dir: nowhere, clock, ..Config::default() },
+            client,
+            informers,
+            network: Channel::Direct(tonic::service::Routes::default()),
+            begun: Instant::now(),
+        }
+    }
+
+    /// The name of a node, counted from 0.
+    #[must_use]
+    pub fn name(index: u16) -> String {
+        format!("fake-{}", u32::from(index) + 1)
+    }
+
+    /// The kubelet of a node below [`FAKE_NODES_MAX`], over a runtime that has no container yet.
+    #[must_use]
+    pub fn kubelet(&self, index: u16) -> Service {
+        let (node_name, at) = (Self::name(index), usize::from(index));
+        let group =
+            at.checked_rem(self.groups.len()).map_or_else(Arc::default, |at| Arc::clone(&self.groups[at]));
+        // By rounds, so that every group is in every zone.
+        let zone =
+            (at / self.groups.len().max(1)).checked_rem(self.zones.len()).map(|at| self.zones[at].clone());
+        let mut config = self.template.clone();
+        config.labels.extend(zone.map(|zone| ("topology.kubernetes.io/zone".to_owned(), zone)));
+        config.settings.allow_host_network = true;
+        let pod_range = Ipv4Addr::from(u32::from(POD_ADDRESSES) + (u32::from(index) << 8));
+        let informers = NodeInformers::shared(&self.informers, &node_name);
+        let runtime =
+            FakeRuntime::new(informers.pods.clone(), Arc::clone(&self.stages), pod_range, &config.clock);
+        let config = Config {
+            node_ip: Ipv4Addr::from(u32::from(NODE_ADDRESSES) + u32::from(index)).into(),
+            runtime: Some(Services {
+                runtime: Arc::new(runtime.clone()),
+                images: Arc::new(runtime),
+                network: self.network.clone(),
+            }),
+            informers: Some(informers),
+            pods_max: group.pods.into(),
+            image_pulls: ImagePulls::default(),
+            fake: Some(FakeNode {
+                group,
+                pod_cidr: format!("{pod_range}/24"),
+                recorder: self.recorder.for_instance(&node_name),
+                heartbeat_origin: self.begun + HEARTBEAT_STEP * u32::from(index % HEARTBEAT_BATCHES),
+            }),
+            node_name,
+            ..config
+        };
+        Service::without_files(config, self.client.clone())
+    }
+}

@@ -1,0 +1,335 @@
+//! A container runtime that runs nothing: sandboxes and containers are records, which change as their stages say.
+//!
+//! It has no task. A container that is due exits while its kubelet waits for the next event. Like any runtime
+//! it reports the machine's time; stages go by the cluster's clock.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coracle_client::Informer;
+use coracle_clock::Clock;
+use coracle_cri::runtime::v1 as cri;
+use coracle_plan::kubelet::probe::ProbeKind;
+use coracle_plan::kubelet::stage::{self, STAGES, Stage};
+use coracle_plan::object;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tonic::Status;
+
+use super::spec;
+use crate::convert::{self, uid_of, uid_selector};
+
+/// Images that a node remembers; beyond, the oldest is pulled again when it is needed.
+const IMAGES_MAX: usize = 50;
+/// The exit code of a container that was killed.
+const KILLED: i32 = 137;
+
+type Result<T> = std::result::Result<T, Status>;
+
+/// The runtime of one node. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct FakeRuntime(Arc<Shared>);
+
+struct Shared {
+    /// CRI does not say what kind a container is, nor who owns its pod.
+    pods: Informer<Pod>,
+    stages: Arc<[Stage]>,
+    /// The first address of the node's /24.
+    pod_range: Ipv4Addr,
+    clock: Clock,
+    state: Mutex<State>,
+    /// A container has started that will exit.
+    started: Notify,
+}
+
+/// Lists, not maps: a node has few pods, and most have none.
+#[derive(Default)]
+struct State {
+    sandboxes: Vec<Sandbox>,
+    containers: Vec<Container>,
+    images: VecDeque<String>,
+    /// The last byte of the address that was given last.
+    last_host: u8,
+}
+
+struct Sandbox {
+    id: String,
+    metadata: cri::PodSandboxMetadata,
+    created_at: i64,
+    /// The last byte of its address; none once it is stopped.
+    host: Option<u8>,
+}
+
+struct Container {
+    id: String,
+    sandbox: String,
+    uid: String,
+    metadata: Option<cri::ContainerMetadata>,
+    image: String,
+    hash: String,
+    stage: Box<Stage>,
+    created_at: i64,
+    started_at: Option<Timestamp>,
+    /// When it exited, with which code and why.
+    end: Option<(i64, i32, String)>,
+}
+
+impl FakeRuntime {
+    pub(super) fn new(pods: Informer<Pod>, stages: Arc<[Stage]>, pod_range: Ipv4Addr, clock: &Clock) -> Self {
+        let (state, started) = (Mutex::default(), Notify::new());
+        Self(Arc::new(Shared { pods, stages, pod_range, clock: clock.clone(), state, started }))
+    }
+
+    pub(super) fn run_sandbox(&self, config: cri::PodSandboxConfig) -> Result<String> {
+        let metadata = config.metadata.unwrap_or_default();
+        let mut state = self.0.state.lock();
+        let mut hosts = (1..=u8::MAX).map(|step| state.last_host.wrapping_add(step));
+        let host =
+            hosts.find(|it| (2..u8::MAX).contains(it) && state.sandboxes.iter().all(|s| s.host != Some(*it)));
+        state.last_host = host.ok_or_else(|| Status::resource_exhausted("the node has no address left"))?;
+        let id = format!("{}-{}", metadata.uid, metadata.attempt);
+        state.sandboxes.reserve_exact(1);
+        state.sandboxes.push(Sandbox { id: id.clone(), metadata, created_at: nanos(Timestamp::now()), host });
+        Ok(id)
+    }
+
+    pub(super) fn stop_sandbox(&self, id: &str) {
+        let mut state = self.0.state.lock();
+        state.sandboxes.iter_mut().filter(|it| it.id == id).for_each(|it| it.host = None);
+        state.containers.iter_mut().filter(|it| it.sandbox == id).for_each(|it| it.exit(KILLED, None));
+    }
+
+    pub(super) fn remove_sandbox(&self, id: &str) {
+        let mut state = self.0.state.lock();
+        state.sandboxes.retain(|it| it.id != id);
+        state.containers.retain(|it| it.sandbox != id);
+    }
+
+    pub(super) fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
+        let state = self.0.state.lock();
+        let sandbox = state.sandboxes.iter().find(|it| it.id == id).ok_or_else(|| Status::not_found(id))?;
+        let ip = sandbox
+            .host
+            .map(|host| Ipv4Addr::from(u32::from(self.0.pod_range) + u32::from(host)).to_string());
+        Ok(cri::PodSandboxStatus {
+            id: sandbox.id.clone(),
+            metadata: Some(sandbox.metadata.clone()),
+            state: sandbox.state().into(),
+            created_at: sandbox.created_at,
+            network: ip.map(|ip| cri::PodSandboxNetworkStatus { ip, additional_ips: Vec::new() }),
+            ..Default::default()
+        })
+    }
+
+    /// All sandboxes, or those of the pod that the labels name.
+    pub(super) fn sandboxes(&self, labels: &HashMap<String, String>) -> Vec<cri::PodSandbox> {
+        let state = self.0.state.lock();
+        let selected =
+            state.sandboxes.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.metadata.uid));
+        let listed = selected.map(|sandbox| cri::PodSandbox {
+            id: sandbox.id.clone(),
+            metadata: Some(sandbox.metadata.clone()),
+            state: sandbox.state().into(),
+            ..Default::default()
+        });
+        listed.collect()
+    }
+
+    pub(super) fn create(&self, request: cri::CreateContainerRequest) -> Result<String> {
+        let config = request.config.unwrap_or_default();
+        let of_pod = request.sandbox_config.and_then(|it| it.metadata).unwrap_or_default();
+        let cri::ContainerMetadata { name, attempt } = config.metadata.clone().unwrap_or_default();
+        let stage = Box::new(self.stage(&*self.pod(&of_pod)?, &name, attempt)?);
+        let id = format!("{}-{name}-{attempt}", request.pod_sandbox_id);
+        let mut state = self.0.state.lock();
+        state.containers.reserve_exact(1);
+        state.containers.push(Container {
+            id: id.clone(),
+            sandbox: request.pod_sandbox_id,
+            uid: of_pod.uid,
+            metadata: config.metadata,
+            image: config.image.unwrap_or_default().user_specified_image,
+            hash: config.annotations.get(convert::CONTAINER_HASH).cloned().unwrap_or_default(),
+            stage,
+            created_at: nanos(Timestamp::now()),
+            started_at: None,
+            end: None,
+        });
+        Ok(id)
+    }
+
+    pub(super) async fn start(&self, id: &str) -> Result<()> {
+        self.sleep(self.with(id, |it| it.stage.start_after.unwrap_or_default())?).await;
+        self.with(id, |it| it.started_at = Some(Timestamp::now()))?;
+        self.0.started.notify_one();
+        Ok(())
+    }
+
+    pub(super) async fn stop(&self, id: &str, grace_s: i64) -> Result<()> {
+        let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
+        let needed =
+            self.with(id, |it| it.stage.stop_after.filter(|_| it.end.is_none()).unwrap_or_default())?;
+        self.sleep(needed.min(grace)).await;
+        self.with(id, |it| it.exit(if needed > grace { KILLED } else { 0 }, None))
+    }
+
+    pub(super) fn remove(&self, id: &str) {
+        self.0.state.lock().containers.retain(|it| it.id != id);
+    }
+
+    pub(super) fn container(&self, id: &str) -> Result<cri::ContainerStatus> {
+        self.with(id, |container| {
+            let (finished_at, exit_code, reason) = container.end.clone().unwrap_or_default();
+            cri::ContainerStatus {
+                id: container.id.clone(),
+                metadata: container.metadata.clone(),
+                state: container.state().into(),
+                created_at: container.created_at,
+                started_at: container.started_at.map_or(0, nanos),
+                finished_at,
+                exit_code,
+                reason,
+                image: Some(crate::cri::image_spec(&container.image)),
+                image_ref: container.image.clone(),
+                annotations: HashMap::from([(convert::CONTAINER_HASH.to_owned(), container.hash.clone())]),
+                ..Default::default()
+            }
+        })
+    }
+
+    /// All containers, or those of the pod that the labels name.
+    pub(super) fn containers(&self, labels: &HashMap<String, String>) -> Vec<cri::Container> {
+        let state = self.0.state.lock();
+        let selected = state.containers.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.uid));
+        let listed = selected.map(|container| cri::Container {
+            id: container.id.clone(),
+            pod_sandbox_id: container.sandbox.clone(),
+            state: container.state().into(),
+            labels: uid_selector(&container.uid),
+            ..Default::default()
+        });
+        listed.collect()
+    }
+
+    /// The exit code of a command. The title of a kind of probe asks that probe; all others succeed.
+    pub(super) fn exec(&self, id: &str, command: &[String]) -> Result<i32> {
+        let Some(probe) = ProbeKind::ALL.into_iter().find(|kind| command == [kind.title()]) else {
+            return Ok(0);
+        };
+        let clock = &self.0.clock;
+        self.with(id, |container| {
+            let age = container.started_at.map(|at| clock.now().duration_since(clock.at(at)).unsigned_abs());
+            i32::from(!container.stage.passes(probe, age.unwrap_or_default()))
+        })
+    }
+
+    /// Waits until a container exits by itself; its id and its pod's uid.
+    pub(super) async fn next_exit(&self) -> (String, String) {
+        let Shared { clock, state, started, .. } = &*self.0;
+        loop {
+            let next = {
+                let mut state = state.lock();
+                let exits = state.containers.iter_mut().filter_map(|it| Some((it.exits_at(clock)?, it)));
+                match exits.min_by_key(|(at, _)| *at) {
+                    Some((at, container)) if at <= clock.now() => {
+                        container
+                            .exit(container.stage.exit_code.unwrap_or(0), container.stage.reason.clone());
+                        return (container.id.clone(), container.uid.clone());
+                    }
+                    next => next.map_or(Timestamp::MAX, |(at, _)| at),
+                }
+            };
+            tokio::select! {
+                () = started.notified() => {}
+                () = clock.sleep_until(next), if next < Timestamp::MAX => {}
+            }
+        }
+    }
+
+    pub(super) fn pull(&self, image: &str, of_pod: &cri::PodSandboxMetadata) -> Result<()> {
+        let pod = self.pod(of_pod)?;
+        let containers = pod.spec.iter().flat_map(coracle_plan::kubelet::containers);
+        for (_, container) in containers.filter(|(_, it)| it.image.as_deref() == Some(image)) {
+            // A mistake in the annotation is reported when the container is created.
+            if let Some(message) =
+                self.stage(&pod, &container.name, 0).ok().and_then(|stage| stage.pull_error)
+            {
+                return Err(Status::unknown(message));
+            }
+        }
+        let images = &mut self.0.state.lock().images;
+        images.retain(|known| known != image);
+        images.truncate(IMAGES_MAX - 1);
+        images.push_front(image.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn images(&self) -> Vec<cri::Image> {
+        let image = |name: &String| cri::Image {
+            id: name.clone(),
+            repo_tags: vec![name.clone()],
+            ..Default::default()
+        };
+        self.0.state.lock().images.iter().map(image).collect()
+    }
+
+    fn pod(&self, metadata: &cri::PodSandboxMetadata) -> Result<Arc<Pod>> {
+        self.0
+            .pods
+            .get(Some(&metadata.namespace), &metadata.name)
+            .ok_or_else(|| Status::not_found("the pod is gone"))
+    }
+
+    fn stage(&self, pod: &Pod, container: &str, attempt: u32) -> Result<Stage> {
+        let own = object::annotation(&pod.metadata, STAGES).map(spec::stages).transpose();
+        let own = own.map_err(|error| Status::invalid_argument(format!("annotation {STAGES}: {error}")))?;
+        Ok(stage::select(own.iter().flatten().chain(&*self.0.stages), pod, container, attempt))
+    }
+
+    fn with<T>(&self, id: &str, action: impl FnOnce(&mut Container) -> T) -> Result<T> {
+        let mut state = self.0.state.lock();
+        state.containers.iter_mut().find(|it| it.id == id).map(action).ok_or_else(|| Status::not_found(id))
+    }
+
+    async fn sleep(&self, time: Duration) {
+        self.0.clock.sleep_until(self.0.clock.now().checked_add(time).unwrap_or(Timestamp::MAX)).await;
+    }
+}
+
+impl Sandbox {
+    fn state(&self) -> cri::PodSandboxState {
+        if self.host.is_some() {
+            cri::PodSandboxState::SandboxReady
+        } else {
+            cri::PodSandboxState::SandboxNotready
+        }
+    }
+}
+
+impl Container {
+    fn state(&self) -> cri::ContainerState {
+        match (&self.end, self.started_at) {
+            (Some(_), _) => cri::ContainerState::ContainerExited,
+            (None, Some(_)) => cri::ContainerState::ContainerRunning,
+            (None, None) => cri::ContainerState::ContainerCreated,
+        }
+    }
+
+    fn exits_at(&self, clock: &Clock) -> Option<Timestamp> {
+        let after = self.stage.exit_after.filter(|_| self.end.is_none())?;
+        clock.at(self.started_at?).checked_add(after).ok()
+    }
+
+    fn exit(&mut self, code: i32, reason: Option<String>) {
+        let reason = reason.unwrap_or_else(|| if code == 0 { "Completed" } else { "Error" }.to_owned());
+        self.end.get_or_insert((nanos(Timestamp::now()), code, reason));
+    }
+}
+
+fn nanos(time: Timestamp) -> i64 {
+    i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX)
+}

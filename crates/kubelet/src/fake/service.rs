@@ -1,0 +1,168 @@
+//! The fake runtime as the services of CRI. What the kubelet of a fake node never asks is unimplemented.
+
+use coracle_cri::runtime::v1 as cri;
+use coracle_cri::runtime::v1::image_service_server::ImageService;
+use coracle_cri::runtime::v1::runtime_service_server::RuntimeService;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status};
+
+use super::runtime::FakeRuntime;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Implements a service: methods by an expression of the runtime and the request, then those that are
+/// unimplemented, then the unimplemented streams, then anything else.
+macro_rules! serve {
+    (
+        $service:ident for $runtime:ident, $asked:ident
+        { $($method:ident($request:ident) -> $reply:ident = $answer:expr;)* }
+        { $($absent:ident($absent_request:ident) -> $absent_reply:ident;)* }
+        { $($many:ident($many_request:ident) -> $item:ident as $stream:ident;)* }
+        $($rest:tt)*
+    ) => {
+        #[tonic::async_trait]
+        impl $service for FakeRuntime {
+            $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
+                #[allow(unused_variables, reason = "not every answer depends on both")]
+                let ($runtime, $asked) = (self, request.into_inner());
+                Ok(Response::new($answer))
+            })*
+
+            $(async fn $absent(&self, _: Request<cri::$absent_request>) -> Reply<cri::$absent_reply> {
+                Err(unimplemented())
+            })*
+
+            $(type $stream = BoxStream<cri::$item>;
+
+            async fn $many(&self, _: Request<cri::$many_request>) -> Reply<Self::$stream> {
+                Err(unimplemented())
+            })*
+
+            $($rest)*
+        }
+    };
+}
+
+serve! {
+    RuntimeService for runtime, asked
+    {
+        version(VersionRequest) -> VersionResponse = cri::VersionResponse {
+            runtime_name: "fake".to_owned(),
+            runtime_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..Default::default()
+        };
+        status(StatusRequest) -> StatusResponse = ready();
+        update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse = empty(());
+        run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse =
+            cri::RunPodSandboxResponse { pod_sandbox_id: runtime.run_sandbox(asked.config.unwrap_or_default())? };
+        stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse =
+            { runtime.stop_sandbox(&asked.pod_sandbox_id); empty(()) };
+        remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse =
+            { runtime.remove_sandbox(&asked.pod_sandbox_id); empty(()) };
+        pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse = cri::PodSandboxStatusResponse {
+            status: Some(runtime.sandbox_status(&asked.pod_sandbox_id)?),
+            ..Default::default()
+        };
+        list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse =
+            cri::ListPodSandboxResponse { items: runtime.sandboxes(&asked.filter.unwrap_or_default().label_selector) };
+        create_container(CreateContainerRequest) -> CreateContainerResponse =
+            cri::CreateContainerResponse { container_id: runtime.create(asked)? };
+        start_container(StartContainerRequest) -> StartContainerResponse =
+            runtime.start(&asked.container_id).await.map(empty)?;
+        stop_container(StopContainerRequest) -> StopContainerResponse =
+            runtime.stop(&asked.container_id, asked.timeout).await.map(empty)?;
+        remove_container(RemoveContainerRequest) -> RemoveContainerResponse =
+            { runtime.remove(&asked.container_id); empty(()) };
+        list_containers(ListContainersRequest) -> ListContainersResponse = cri::ListContainersResponse {
+            containers: runtime.containers(&asked.filter.unwrap_or_default().label_selector),
+        };
+        container_status(ContainerStatusRequest) -> ContainerStatusResponse =
+            cri::ContainerStatusResponse { status: Some(runtime.container(&asked.container_id)?), ..Default::default() };
+        update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse = empty(());
+        exec_sync(ExecSyncRequest) -> ExecSyncResponse =
+            cri::ExecSyncResponse { exit_code: runtime.exec(&asked.container_id, &asked.cmd)?, ..Default::default() };
+    }
+    {
+        runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse;
+        update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest) -> UpdatePodSandboxResourcesResponse;
+        reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse;
+        checkpoint_container(CheckpointContainerRequest) -> CheckpointContainerResponse;
+        exec(ExecRequest) -> ExecResponse;
+        attach(AttachRequest) -> AttachResponse;
+        port_forward(PortForwardRequest) -> PortForwardResponse;
+        container_stats(ContainerStatsRequest) -> ContainerStatsResponse;
+        list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse;
+        pod_sandbox_stats(PodSandboxStatsRequest) -> PodSandboxStatsResponse;
+        list_pod_sandbox_stats(ListPodSandboxStatsRequest) -> ListPodSandboxStatsResponse;
+        list_metric_descriptors(ListMetricDescriptorsRequest) -> ListMetricDescriptorsResponse;
+        list_pod_sandbox_metrics(ListPodSandboxMetricsRequest) -> ListPodSandboxMetricsResponse;
+    }
+    {
+        stream_pod_sandboxes(StreamPodSandboxesRequest) -> StreamPodSandboxesResponse as StreamPodSandboxesStream;
+        stream_containers(StreamContainersRequest) -> StreamContainersResponse as StreamContainersStream;
+        stream_container_stats(StreamContainerStatsRequest)
+            -> StreamContainerStatsResponse as StreamContainerStatsStream;
+        stream_pod_sandbox_stats(StreamPodSandboxStatsRequest)
+            -> StreamPodSandboxStatsResponse as StreamPodSandboxStatsStream;
+        stream_pod_sandbox_metrics(StreamPodSandboxMetricsRequest)
+            -> StreamPodSandboxMetricsResponse as StreamPodSandboxMetricsStream;
+    }
+
+    type GetContainerEventsStream = BoxStream<cri::ContainerEventResponse>;
+
+    async fn get_container_events(&self, _: Request<cri::GetEventsRequest>) -> Reply<Self::GetContainerEventsStream> {
+        Ok(Response::new(Box::pin(futures::stream::unfold(self.clone(), |runtime| async move {
+            let (container_id, uid) = runtime.next_exit().await;
+            Some((Ok(stopped(container_id, uid)), runtime))
+        }))))
+    }
+}
+
+serve! {
+    ImageService for runtime, asked
+    {
+        list_images(ListImagesRequest) -> ListImagesResponse = cri::ListImagesResponse { images: runtime.images() };
+        image_status(ImageStatusRequest) -> ImageStatusResponse = {
+            let name = asked.image.unwrap_or_default().image;
+            cri::ImageStatusResponse { image: runtime.images().into_iter().find(|it| it.id == name), ..Default::default() }
+        };
+        pull_image(PullImageRequest) -> PullImageResponse = {
+            let image_ref = asked.image.unwrap_or_default().image;
+            runtime.pull(&image_ref, &asked.sandbox_config.and_then(|it| it.metadata).unwrap_or_default())?;
+            cri::PullImageResponse { image_ref }
+        };
+    }
+    {
+        remove_image(RemoveImageRequest) -> RemoveImageResponse;
+        image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse;
+    }
+    {
+        stream_images(StreamImagesRequest) -> StreamImagesResponse as StreamImagesStream;
+    }
+}
+
+/// The answer to a call that has nothing to tell.
+fn empty<T: Default>((): ()) -> T {
+    T::default()
+}
+
+fn ready() -> cri::StatusResponse {
+    let holds =
+        |kind: &str| cri::RuntimeCondition { r#type: kind.to_owned(), status: true, ..Default::default() };
+    let conditions = vec![holds("RuntimeReady"), holds("NetworkReady")];
+    cri::StatusResponse { status: Some(cri::RuntimeStatus { conditions }), ..Default::default() }
+}
+
+fn stopped(container_id: String, uid: String) -> cri::ContainerEventResponse {
+    let metadata = Some(cri::PodSandboxMetadata { uid, ..Default::default() });
+    cri::ContainerEventResponse {
+        container_id,
+        container_event_type: cri::ContainerEventType::ContainerStoppedEvent.into(),
+        pod_sandbox_status: Some(cri::PodSandboxStatus { metadata, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+fn unimplemented() -> Status {
+    Status::unimplemented("the runtime of a fake node runs nothing")
+}

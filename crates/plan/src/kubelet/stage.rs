@@ -1,0 +1,182 @@
+//! Stages: what the containers of fake nodes pretend to do. The kubelet is the real one, so a stage states only
+//! what a program would do, and restarts, back-off, conditions and phases follow from that.
+//!
+//! The first stage that matches a run of a container decides. Without one a container starts at once and runs
+//! until it is stopped; init containers and those of Jobs exit with 0 at once.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use serde::{Deserialize, Deserializer};
+
+use super::probe::ProbeKind;
+use super::{ContainerKind, containers};
+use crate::object::selects;
+
+/// The annotation of a pod that holds a list of stages, which come before those of the cluster.
+pub const STAGES: &str = "fake.coracle.dev/stages";
+/// The longest that a start may take: the kubelet gives the call up after two minutes.
+const START_MAX: Duration = Duration::from_secs(100);
+
+/// The life of some containers. Times are Go's durations, such as `1m30s`.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Stage {
+    /// Matches pods with these labels.
+    pub selector: Option<LabelSelector>,
+    /// Matches pods of this namespace.
+    pub namespace: Option<String>,
+    /// Matches containers of this name. Init containers match by their name only.
+    pub container: Option<String>,
+    /// Matches so many first runs of a container in its pod.
+    pub attempts: Option<u32>,
+    /// Pulling the image fails with this message.
+    pub pull_error: Option<String>,
+    /// How long the start takes; at most 100 s.
+    #[serde(deserialize_with = "duration")]
+    pub start_after: Option<Duration>,
+    /// Startup and readiness probes fail for so long after the start.
+    #[serde(deserialize_with = "duration")]
+    pub ready_after: Option<Duration>,
+    /// All probes fail from so long after the start on.
+    #[serde(deserialize_with = "duration")]
+    pub unhealthy_after: Option<Duration>,
+    /// The container exits so long after its start; at once if only `exit_code` or `reason` is given.
+    #[serde(deserialize_with = "duration")]
+    pub exit_after: Option<Duration>,
+    /// With this code.
+    pub exit_code: Option<i32>,
+    /// For this reason, such as `OOMKilled`.
+    pub reason: Option<String>,
+    /// How long it takes to stop. It is killed if its grace period is shorter.
+    #[serde(deserialize_with = "duration")]
+    pub stop_after: Option<Duration>,
+    /// Up to so much is added to each time that is given, differently for each run.
+    #[serde(deserialize_with = "duration")]
+    pub jitter: Option<Duration>,
+}
+
+/// The stage of one run of a container, with its defaults and its jitter applied.
+#[must_use]
+pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: &str, attempt: u32) -> Stage {
+    let mut all = pod.spec.iter().flat_map(containers);
+    let is_init = all.any(|(kind, it)| it.name == name && kind == ContainerKind::Init);
+    let is_regular = pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.name == name);
+    let of_job = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
+    let found = stages.into_iter().find(|stage| {
+        stage.container.as_deref().map_or(!is_init, |wanted| wanted == name)
+            && stage.attempts.is_none_or(|attempts| attempt < attempts)
+            && (stage.namespace.is_none() || stage.namespace == pod.metadata.namespace)
+            && stage.selector.as_ref().is_none_or(|wanted| selects(wanted, pod.metadata.labels.as_ref()))
+    });
+    let stage = found.cloned().unwrap_or_default();
+    let mut hasher = DefaultHasher::new();
+    (&pod.metadata.uid, name, attempt).hash(&mut hasher);
+    let jitter = stage.jitter.unwrap_or_default() / 1000 * u32::try_from(hasher.finish() % 1000).unwrap_or(0);
+    let vary = |time: Option<Duration>| time.map(|time| time.saturating_add(jitter));
+    let exits = is_init || (is_regular && of_job) || stage.exit_code.is_some() || stage.reason.is_some();
+    Stage {
+        start_after: vary(stage.start_after),
+        ready_after: vary(stage.ready_after),
+        unhealthy_after: vary(stage.unhealthy_after),
+        exit_after: vary(stage.exit_after).or(exits.then_some(Duration::ZERO)),
+        stop_after: vary(stage.stop_after),
+        ..stage
+    }
+}
+
+/// A stage whose start would outlast the kubelet's patience.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("startAfter and jitter together may be at most {} s", START_MAX.as_secs())]
+pub struct StartTooSlow;
+
+impl Stage {
+    /// Checks what the types do not.
+    ///
+    /// # Errors
+    /// See [`StartTooSlow`].
+    pub fn validate(&self) -> Result<(), StartTooSlow> {
+        let longest = self.start_after.map(|time| time.saturating_add(self.jitter.unwrap_or_default()));
+        if longest > Some(START_MAX) { Err(StartTooSlow) } else { Ok(()) }
+    }
+
+    /// Whether a probe succeeds so long after the container's start.
+    #[must_use]
+    pub fn passes(&self, probe: ProbeKind, age: Duration) -> bool {
+        self.unhealthy_after.is_none_or(|after| age < after)
+            && (probe == ProbeKind::Liveness || self.ready_after.is_none_or(|after| age >= after))
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    coracle_api::time::duration(&String::deserialize(from)?).map(Some).map_err(serde::de::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn exit_s(stages: &Value, owner: &str, name: &str, attempt: u32) -> Option<u64> {
+        let stages: Vec<Stage> = serde_json::from_value(stages.clone()).unwrap();
+        let pod = json!({
+            "metadata": {
+                "namespace": "team", "labels": {"app": "a"},
+                "ownerReferences": [{"apiVersion": "v1", "kind": owner, "name": "o", "uid": "u"}],
+            },
+            "spec": {
+                "initContainers": [{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}],
+                "containers": [{"name": "main"}],
+            },
+        });
+        select(&stages, &serde_json::from_value(pod).unwrap(), name, attempt)
+            .exit_after
+            .map(|it| it.as_secs())
+    }
+
+    #[test]
+    fn the_first_stage_that_matches_decides() {
+        let (none, all) = (json!([]), json!([{"exitAfter": "1m"}]));
+        let first = json!([{"attempts": 2, "exitCode": 1}, {"container": "init", "exitAfter": "3s"}]);
+        let others = json!([
+            {"namespace": "other", "exitCode": 1},
+            {"selector": {"matchLabels": {"app": "b"}}, "exitCode": 1},
+            {"namespace": "team", "selector": {"matchLabels": {"app": "a"}}, "exitAfter": "7s"},
+        ]);
+        for (stages, owner, name, attempt, expected) in [
+            (&none, "ReplicaSet", "main", 0, None),
+            (&none, "ReplicaSet", "init", 0, Some(0)),
+            (&none, "Job", "main", 0, Some(0)),
+            (&none, "Job", "sidecar", 0, None),
+            (&all, "Job", "main", 0, Some(60)),
+            (&all, "Job", "init", 0, Some(0)),
+            (&first, "ReplicaSet", "main", 1, Some(0)),
+            (&first, "ReplicaSet", "main", 2, None),
+            (&first, "ReplicaSet", "init", 0, Some(3)),
+            (&others, "ReplicaSet", "main", 0, Some(7)),
+        ] {
+            assert_eq!(exit_s(stages, owner, name, attempt), expected, "{stages} {owner} {name} {attempt}");
+        }
+    }
+
+    #[test]
+    fn jitter_varies_within_its_bound() {
+        let stages = json!([{"exitAfter": "10s", "jitter": "100s"}]);
+        let times: Vec<u64> = (0..20).filter_map(|attempt| exit_s(&stages, "Job", "main", attempt)).collect();
+        assert!(
+            times.iter().all(|time| (10..110).contains(time)) && times.iter().any(|time| *time != times[0])
+        );
+    }
+
+    #[test]
+    fn mistakes_are_refused() {
+        for wrong in [json!({"exitAftr": "1s"}), json!({"exitAfter": "soon"})] {
+            assert!(serde_json::from_value::<Stage>(wrong).is_err());
+        }
+        let slow: Stage = serde_json::from_value(json!({"startAfter": "90s", "jitter": "20s"})).unwrap();
+        assert_eq!(slow.validate(), Err(StartTooSlow));
+    }
+}

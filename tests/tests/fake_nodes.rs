@@ -1,0 +1,140 @@
+//! Nodes whose runtime only pretends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_testkit::{Cluster, eventually};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::Api;
+use kube::api::{DeleteParams, ListParams, LogParams};
+use serde_json::{Value, json};
+
+/// Waits until the object at a path of the API has these values.
+pub(crate) async fn has(cluster: &Cluster, path: &str, values: &[(&str, Value)]) -> Result<Value> {
+    eventually(&format!("{path} to have {values:?}"), || async {
+        let object: Value = cluster.client().request(http::Request::get(path).body(Vec::new())?).await?;
+        ensure!(
+            values.iter().all(|(pointer, value)| object.pointer(pointer) == Some(value)),
+            "{}",
+            object["status"]
+        );
+        Ok(object)
+    })
+    .await
+}
+
+/// The same for a pod of namespace `default`.
+pub(crate) async fn pod_has(cluster: &Cluster, name: &str, values: &[(&str, Value)]) -> Result<Value> {
+    has(cluster, &format!("/api/v1/namespaces/default/pods/{name}"), values).await
+}
+
+fn staged(name: &str, stages: &str, also: &str) -> String {
+    format!(
+        "apiVersion: v1
+kind: Pod
+metadata: {{name: {name}, labels: {{app: {name}}}, annotations: {{fake.coracle.dev/stages: '{stages}'}}}}
+spec:
+  containers: [{{name: main, image: example.com/{name}, {also}}}]
+"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn workloads_spread_and_run_without_a_file() -> Result<()> {
+    let spec = "nodes: [{weight: 3}, {capacity: {cpu: 2, example.com/gpu: 1}, taints: [{key: gpu, effect: NoSchedule}]}]";
+    let cluster = Cluster::start().agents(0).fake_nodes(12, spec)?.await?;
+    cluster
+        .apply(
+            "apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 9
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: web}}}
+      initContainers: [{name: migrate, image: flyway}]
+      containers: [{name: web, image: nginx, readinessProbe: {httpGet: {port: 80}}}]
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: train}
+spec:
+  completions: 4
+  parallelism: 4
+  template:
+    spec:
+      restartPolicy: Never
+      tolerations: [{key: gpu, operator: Exists}]
+      containers: [{name: train, image: pytorch, resources: {limits: {example.com/gpu: 1}}}]
+",
+        )
+        .await?;
+    has(&cluster, "/apis/apps/v1/namespaces/default/deployments/web", &[("/status/readyReplicas", json!(9))])
+        .await?;
+    has(&cluster, "/apis/batch/v1/namespaces/default/jobs/train", &[("/status/succeeded", json!(4))]).await?;
+
+    let (nodes, pods) =
+        (Api::<Node>::all(cluster.client()), Api::<Pod>::default_namespaced(cluster.client()));
+    let web = pods.list(&ListParams::default().labels("app=web")).await?.items;
+    let mut zones = BTreeMap::<String, usize>::new();
+    for pod in &web {
+        let node =
+            nodes.get(pod.spec.as_ref().and_then(|it| it.node_name.as_deref()).context("no node")?).await?;
+        *zones
+            .entry(node.metadata.labels.unwrap_or_default()["topology.kubernetes.io/zone"].clone())
+            .or_default() += 1;
+    }
+    ensure!(zones.values().eq(&[3, 3, 3]), "one pod on each node without the taint: {zones:?}");
+    let name = web[0].metadata.name.as_deref().context("no name")?;
+    ensure!(pods.logs(name, &LogParams::default()).await.is_err());
+    pods.delete(name, &DeleteParams::default()).await?;
+    eventually("its kubelet to delete the pod", || async {
+        ensure!(pods.get_opt(name).await?.is_none());
+        Ok(())
+    })
+    .await?;
+    ensure!(!cluster.data_dir().join("fake-1").exists());
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn containers_live_as_their_stages_say() -> Result<()> {
+    let spec = "stages: [{selector: {matchLabels: {app: missing}}, pullError: no such image}]";
+    let cluster = Cluster::start().agents(0).fake_nodes(1, spec)?.await?;
+    let probe = "readinessProbe: {tcpSocket: {port: 80}}";
+    for (name, stages, also) in [
+        ("missing", "[]", ""),
+        ("typo", "[{exitAftr: 1s}]", ""),
+        ("slow", "[{readyAfter: 1h}]", probe),
+        ("leaky", "[{attempts: 1, exitAfter: 1h, exitCode: 137, reason: OOMKilled}]", ""),
+    ] {
+        cluster.apply(&staged(name, stages, also)).await?;
+    }
+    let status = "/status/containerStatuses/0";
+    let at = |field: &str| format!("{status}/{field}");
+    ensure!(cluster.event("missing", "Failed").await.is_ok());
+    pod_has(&cluster, "missing", &[(&at("state/waiting/reason"), json!("ImagePullBackOff"))]).await?;
+    ensure!(cluster.event("typo", "Failed").await?.contains("unknown field `exitAftr`"));
+    cluster.event("slow", "Unhealthy").await?;
+    pod_has(&cluster, "slow", &[("/status/phase", json!("Running")), (&at("ready"), json!(false))]).await?;
+    pod_has(&cluster, "leaky", &[(&at("ready"), json!(true)), (&at("restartCount"), json!(0))]).await?;
+
+    cluster.controls().advance(Duration::from_secs(3600)).await?;
+    cluster.ready_pod("default", "slow").await?;
+    let again = [
+        (&*at("ready"), json!(true)),
+        (&*at("restartCount"), json!(1)),
+        (&*at("lastState/terminated/reason"), json!("OOMKilled")),
+    ];
+    pod_has(&cluster, "leaky", &again).await?;
+    cluster.stop().await;
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! The reset of a namespace.
+
+use anyhow::{Result, ensure};
+use coracle_testkit::{Cluster, eventually};
+use serde_json::{Value, json};
+
+use crate::fake_nodes::{has, pod_has};
+
+const CONTENT: &str = "apiVersion: v1
+kind: Service
+metadata: {name: web, finalizers: [example.com/never]}
+spec: {type: NodePort, clusterIP: 10.0.0.77, ports: [{port: 80, nodePort: 30077}]}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: kube-root-ca.crt.old, finalizers: [example.com/never]}}
+---
+{apiVersion: example.com/v1, kind: Thing, metadata: {name: one}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: stubborn, annotations: {fake.coracle.dev/stages: '[{stopAfter: 1h}]'}}
+spec: {containers: [{name: c, image: any}]}
+";
+
+async fn names(cluster: &Cluster, path: &str) -> Result<Vec<Value>> {
+    let list = has(cluster, path, &[]).await?;
+    Ok(list["items"].as_array().into_iter().flatten().map(|item| item["metadata"]["name"].clone()).collect())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_namespace_is_as_new_at_once_and_its_neighbour_stays() -> Result<()> {
+    let cluster = Cluster::start().agents(0).fake_nodes(1, "{}")?.await?;
+    let around = "apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: things.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {plural: things, kind: Thing}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: default-2}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: kept, namespace: default-2}}
+";
+    cluster.apply(around).await?;
+    has(&cluster, "/api/v1/namespaces/default/configmaps/kube-root-ca.crt", &[]).await?;
+    // The second round needs the Service's address and port again.
+    for _ in 0..2 {
+        eventually("the content to be taken", || cluster.apply(CONTENT)).await?;
+        pod_has(&cluster, "stubborn", &[("/status/phase", json!("Running"))]).await?;
+        cluster.controls().reset_namespace("default").await?;
+        for (path, left) in [
+            ("/api/v1/namespaces/default/services", &["kubernetes"][..]),
+            ("/api/v1/namespaces/default/configmaps", &["kube-root-ca.crt"]),
+            ("/api/v1/namespaces/default/serviceaccounts", &["default"]),
+            ("/api/v1/namespaces/default/pods", &[]),
+            ("/apis/example.com/v1/things", &[]),
+            ("/api/v1/namespaces/default-2/secrets", &["kept"]),
+        ] {
+            let found = names(&cluster, path).await?;
+            ensure!(found == left, "{path}: {found:?}");
+        }
+    }
+    for (namespace, why) in [("kube-system", "cluster's own"), ("nowhere", "not found")] {
+        let refused = cluster.controls().reset_namespace(namespace).await;
+        ensure!(refused.as_ref().is_err_and(|error| error.to_string().contains(why)), "{refused:?}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
