@@ -2,6 +2,7 @@
 //! is idempotent, has no body, and its connection broke before any answer (RFC 9110, 9.2.2). An answer is final,
 //! whatever its status, and so is a timeout.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::headers::user_agent;
 use crate::body::{RequestBody, Upload, UploadState};
 use crate::io::BoxIo;
 use crate::refusal::Refusal;
-use crate::upstream::{Endpoint, Endpoints, Pool, PoolKey, Preference, Sender, Upstream};
+use crate::upstream::{Endpoint, Endpoints, Failures, Pool, PoolKey, Preference, Sender, Upstream};
 
 /// How long an exchange may be silent, unless its rule says. Streams of events and of gRPC are often so for minutes.
 pub(super) const IDLE: Duration = Duration::from_secs(300);
@@ -27,8 +28,8 @@ pub(super) const IDLE: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A refusal that takes longer is a NetworkPolicy's: the network waits three seconds for one that allows.
 const POLICY_REFUSAL_MIN: Duration = Duration::from_secs(2);
-/// Endpoints that one request tries to connect to.
-const CONNECTS_MAX: usize = 3;
+/// Endpoints that one request tries to connect to; each is of another node, as far as there are any.
+const CONNECTS_MAX: usize = 6;
 /// How often a request is sent. An endpoint that closes its idle connections may break several at once.
 const SENDS_MAX: usize = 4;
 /// Mirrored requests under way in a process; further ones are not mirrored.
@@ -75,25 +76,33 @@ impl<'a> Forward<'a> {
         request: Request<RequestBody>,
         deadline: Option<Instant>,
     ) -> Result<Answer, Refusal> {
-        let mut next = Some(request);
+        let (mut next, mut attempts) = (Some(request), Attempts::default());
         for _ in 0..SENDS_MAX {
-            let Some(request) = next.take() else { break };
+            if next.is_none() {
+                break;
+            }
             let (mut sender, mut lease) = match deadline {
-                Some(deadline) => timeout_at(deadline, self.lease()).await.map_err(|_| timed_out())??,
-                None => self.lease().await?,
+                // Boxed, so that requests without one carry no room for a second timer.
+                Some(deadline) => Box::pin(timeout_at(deadline, self.lease(&mut attempts)))
+                    .await
+                    .map_err(|_| timed_out())??,
+                None => self.lease(&mut attempts).await?,
             };
+            let Some(request) = next.take() else { break };
             let of_try = self.timeouts.backend_request.map(|time| Instant::now() + time);
             lease.deadline = deadline.into_iter().chain(of_try).min();
             let (head, body) = request.into_parts();
             let is_repeatable = head.method.is_idempotent() && matches!(body, RequestBody::Empty);
             let spare = is_repeatable.then(|| head.clone());
-            match self.in_time(sender.send(Request::from_parts(head, body)), lease.deadline).await? {
+            let answer = pin!(sender.send(Request::from_parts(head, body)));
+            match self.in_time(answer, lease.deadline).await? {
                 Ok(response) => {
                     lease.sender = Some(sender);
                     return Ok(Answer { response, lease });
                 }
                 Err(mut failure) => {
                     debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "a request has no answer");
+                    attempts.failures.broken.push(lease.endpoint);
                     next = failure
                         .take_message()
                         .or_else(|| Some(Request::from_parts(spare?, RequestBody::Empty)));
@@ -112,10 +121,9 @@ impl<'a> Forward<'a> {
     /// Waits for an answer for as long as the upload moves, and the rule's idle time beyond.
     async fn in_time<T>(
         &self,
-        answer: impl Future<Output = T>,
+        mut answer: Pin<&mut impl Future<Output = T>>,
         deadline: Option<Instant>,
     ) -> Result<T, Refusal> {
-        let mut answer = std::pin::pin!(answer);
         let uploaded = || self.upload.as_ref().map(|upload| upload.bytes());
         loop {
             let (before, silent) = (uploaded(), Instant::now() + self.timeouts.idle.unwrap_or(IDLE));
@@ -134,11 +142,10 @@ impl<'a> Forward<'a> {
     }
 
     /// A connection that can take a request: an idle one, or a new one.
-    async fn lease(&self) -> Result<(Sender, Lease), Refusal> {
+    async fn lease(&self, attempts: &mut Attempts) -> Result<(Sender, Lease), Refusal> {
         let Connection { shared, pool, .. } = self.connection;
-        let mut attempts = Attempts::default();
         loop {
-            let (endpoint, endpoints) = self.next_endpoint(&mut attempts).await?;
+            let (endpoint, endpoints) = self.next_endpoint(attempts).await?;
             let mut pool_key =
                 (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &shared.certificates));
             let sender = match pool_key.and_then(|key| pool.take(key)) {
@@ -146,6 +153,7 @@ impl<'a> Forward<'a> {
                 None => {
                     // Boxed, since a handshake is large and most requests have none.
                     let Some(sender) = Box::pin(self.handshake(&endpoint, &endpoints)).await? else {
+                        attempts.failures.refused.push(endpoint);
                         continue;
                     };
                     if let Some((key, shared)) = pool_key.zip(sender.share()) {
@@ -170,19 +178,15 @@ impl<'a> Forward<'a> {
         if self.wakes {
             return Box::pin(self.await_endpoint(preference, attempts)).await;
         }
-        let Some(endpoint) = self.upstream.pick(&endpoints, preference) else {
-            return Err(Refusal::new(
+        let refused = attempts.failures.refused.len();
+        match self.upstream.pick(&endpoints, preference, &attempts.failures) {
+            Some(endpoint) if refused < CONNECTS_MAX => Ok((endpoint, endpoints)),
+            None if refused == 0 => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the Service has no endpoint that is ready",
-            ));
-        };
-        attempts.count += 1;
-        let is_only = endpoints.usable.len() == 1 && attempts.last == Some(endpoint.id);
-        if is_only || attempts.count > CONNECTS_MAX {
-            return Err(unreachable());
+            )),
+            _ => Err(unreachable()),
         }
-        attempts.last = Some(endpoint.id);
-        Ok((endpoint, endpoints))
     }
 
     /// Waits until a Service that scales to zero has an endpoint that has not just failed: one that is on its way out
@@ -194,10 +198,12 @@ impl<'a> Forward<'a> {
     ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
         let unavailable = |why: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why);
         let mut place = None;
+        // Those are avoided for a while, and then tried again.
+        attempts.failures.refused.clear();
         loop {
             let changed = self.upstream.changed();
             let endpoints = self.upstream.endpoints();
-            let endpoint = self.upstream.pick(&endpoints, preference);
+            let endpoint = self.upstream.pick(&endpoints, preference, &attempts.failures);
             let avoided = endpoint.as_ref().and_then(|endpoint| endpoint.avoided_for());
             let patience =
                 endpoints.activation.as_ref().map_or(Duration::ZERO, |activation| activation.timeout);
@@ -259,9 +265,7 @@ impl<'a> Forward<'a> {
 /// The connections that one request has tried to make.
 #[derive(Default)]
 struct Attempts {
-    count: usize,
-    /// [`Endpoint::id`].
-    last: Option<u64>,
+    failures: Failures,
     /// When it began to wait for a pod.
     first_wait: Option<Instant>,
 }
@@ -288,6 +292,7 @@ pub(crate) async fn connect_stream(
         if let Some(io) = forward.connect(&endpoint, &endpoints).await? {
             return Ok((io, load));
         }
+        attempts.failures.refused.push(endpoint);
     }
 }
 

@@ -7,6 +7,7 @@ mod forward;
 mod headers;
 mod target;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::header::{CONTENT_LENGTH, HOST};
@@ -30,7 +31,7 @@ use crate::upstream::Upstream;
 pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Incoming>,
-) -> Response<ResponseBody> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(connection, &mut head);
     let (is_grpc, is_head) = (headers::is_grpc(&head.headers), head.method == http::Method::HEAD);
@@ -41,7 +42,7 @@ pub(crate) async fn handle(
         exchange.refused(refusal);
         response
     });
-    exchange.respond(answer)
+    Ok(exchange.respond(answer))
 }
 
 async fn serve(

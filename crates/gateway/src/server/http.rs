@@ -186,6 +186,6 @@ impl Service<Request<Incoming>> for Proxy {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        Box::pin(handle(Arc::clone(&self.0), request).map(Ok))
+        Box::pin(handle(Arc::clone(&self.0), request))
     }
 }

@@ -24,7 +24,7 @@ const AVOID_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Endpoints {
     pub(crate) usable: Vec<Arc<Endpoint>>,
     /// `sessionAffinity: ClientIP`.
-    has_client_affinity: bool,
+    pub(super) has_client_affinity: bool,
     /// The namespace has NetworkPolicies. They judge each client, so no connection serves a second request.
     pub(crate) is_isolated: bool,
     /// Where the Service scales to zero.
@@ -37,6 +37,8 @@ pub(crate) struct Endpoint {
     /// An IP address, or the name of an ExternalName.
     pub(crate) host: String,
     pub(crate) port: u16,
+    /// Empty where it is none of a pod.
+    node: String,
     /// The same on all nodes.
     pub(crate) id: u64,
     /// Spares the lock while all is well.
@@ -54,8 +56,10 @@ impl Endpoints {
         let has_ready = near.clone().any(|endpoint| endpoint.ready);
         let usable = near.filter(|it| if has_ready { it.ready } else { it.serving && it.terminating });
         let usable = match &*service.external_name {
-            "" => usable.map(|endpoint| Endpoint::new(endpoint.address.to_string(), endpoint.port)).collect(),
-            name => vec![Endpoint::new(name.to_owned(), number)],
+            "" => usable
+                .map(|endpoint| Endpoint::new(endpoint.address.to_string(), endpoint.port, &endpoint.node))
+                .collect(),
+            name => vec![Endpoint::new(name.to_owned(), number, "")],
         };
         Self { usable, has_client_affinity: service.affinity_timeout_s > 0, is_isolated, activation: None }
     }
@@ -94,13 +98,42 @@ impl Endpoints {
         }
         turn.checked_rem(healthy.clone().count()).and_then(|index| healthy.nth(index)).or(Some(next))
     }
+
+    /// The best for a request that has met `failures`: none that has refused it, and if possible one of another node,
+    /// since a node's endpoints die together.
+    pub(super) fn pick_after(&self, failures: &Failures, turn: usize) -> Option<&Arc<Endpoint>> {
+        let (before, after) = self.usable.split_at(turn.checked_rem(self.usable.len())?);
+        let left =
+            after.iter().chain(before).filter(|it| failures.refused.iter().all(|other| other.id != it.id));
+        left.min_by_key(|endpoint| {
+            let failed = || failures.refused.iter().chain(&failures.broken);
+            let is_near = !endpoint.node.is_empty() && failed().any(|it| it.node == endpoint.node);
+            (endpoint.avoided_for().is_some(), is_near, failed().any(|it| it.id == endpoint.id))
+        })
+    }
+}
+
+/// The endpoints that have failed one request.
+#[derive(Debug, Default)]
+pub(crate) struct Failures {
+    /// No connection was made.
+    pub(crate) refused: Vec<Arc<Endpoint>>,
+    /// A connection ended without an answer, which an idle one may do at any time.
+    pub(crate) broken: Vec<Arc<Endpoint>>,
 }
 
 impl Endpoint {
-    fn new(host: String, port: u16) -> Arc<Self> {
+    fn new(host: String, port: u16, node: &str) -> Arc<Self> {
         let digest = ring::digest::digest(&ring::digest::SHA256, format!("{host}:{port}").as_bytes());
         let id = digest.as_ref().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte));
-        Arc::new(Self { host, port, id, has_failed: AtomicBool::new(false), avoided: Mutex::new(None) })
+        Arc::new(Self {
+            host,
+            port,
+            node: node.to_owned(),
+            id,
+            has_failed: AtomicBool::new(false),
+            avoided: Mutex::new(None),
+        })
     }
 
     /// How much longer it is avoided, if it is.
@@ -175,6 +208,28 @@ mod tests {
         assert_eq!(picked(&Endpoints::of(&local, 80, "here", false), None), ["10.0.0.1"]);
         let sticky = services::Service { affinity_timeout_s: 60, ..mixed };
         assert_eq!(picked(&Endpoints::of(&sticky, 80, "here", false), None).len(), 1);
+    }
+
+    #[test]
+    fn a_request_that_failed_leaves_the_node() {
+        let nodes = ["dead", "dead", "dead", "dead", "alive"];
+        let all: Vec<_> = (1..).zip(nodes).map(|(byte, node)| (byte, node, true)).collect();
+        let endpoints = Endpoints::of(&service(&all), 80, "", false);
+        let at =
+            |indexes: &[usize]| indexes.iter().map(|index| Arc::clone(&endpoints.usable[*index])).collect();
+        let table: [(&[usize], &[usize], _); 5] = [
+            (&[0], &[], Some("10.0.0.5")),
+            (&[], &[2], Some("10.0.0.5")),
+            (&[0, 1, 4], &[2], Some("10.0.0.4")),
+            (&[0, 1, 3, 4], &[2], Some("10.0.0.3")),
+            (&[0, 1, 2, 3, 4], &[], None),
+        ];
+        for (refused, broken, expected) in table {
+            let failures = Failures { refused: at(refused), broken: at(broken) };
+            for turn in 0..nodes.len() {
+                assert_eq!(endpoints.pick_after(&failures, turn).map(|it| &*it.host), expected);
+            }
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use coracle_client::load::{Gauge, InFlight, Reporter};
 use coracle_plan::gateway::table::ServicePort;
 use tokio::sync::{Notify, Semaphore};
 
-pub(crate) use self::endpoints::{Endpoint, Endpoints};
+pub(crate) use self::endpoints::{Endpoint, Endpoints, Failures};
 pub(crate) use self::pool::{Pool, PoolKey, Sender};
 use crate::certificates::Certificates;
 use crate::io::BoxIo;
@@ -130,8 +130,21 @@ impl Upstream {
 
     /// The endpoint whose turn it is, or the one that the client belongs to. One that has just failed is chosen
     /// only if all have.
-    pub(crate) fn pick(&self, endpoints: &Endpoints, preference: Preference) -> Option<Arc<Endpoint>> {
-        endpoints.pick(preference, || self.turn.fetch_add(1, Ordering::Relaxed)).cloned()
+    pub(crate) fn pick(
+        &self,
+        endpoints: &Endpoints,
+        preference: Preference,
+        failures: &Failures,
+    ) -> Option<Arc<Endpoint>> {
+        let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
+        // A session stays with an endpoint that has only closed one idle connection.
+        let stays = failures.broken.len()
+            <= usize::from(preference.session.is_some() || endpoints.has_client_affinity);
+        if stays && failures.refused.is_empty() {
+            endpoints.pick(preference, turn).cloned()
+        } else {
+            endpoints.pick_after(failures, turn()).cloned()
+        }
     }
 
     /// Under which connections to an endpoint are kept. Those made with other certificates have another.

@@ -35,7 +35,7 @@ use crate::telemetry::{AccessLog, Telemetry};
 use crate::upstream::{Endpoints, Upstreams};
 use crate::{Config, Network, Settings};
 
-/// The Service `web` has one endpoint, `two` has two, `dead` one that refuses, `mixed` one of each, and others none.
+/// The Service `web` has one endpoint, `two` has two, `dead` one that refuses, `mixed` one and four that refuse, and others none.
 struct Gateway {
     server: Server,
     http: SocketAddr,
@@ -66,8 +66,9 @@ impl Gateway {
             port: 80,
             host_address: to,
         };
+        let alive = [1, 2].map(|last| lead(last, backend.to_string()));
         let host_routes =
-            vec![lead(1, backend.to_string()), lead(2, backend.to_string()), lead(3, "127.0.0.1:1".into())];
+            alive.into_iter().chain((3..=6).map(|last| lead(last, "127.0.0.1:1".into()))).collect();
         fabric.sync(&SyncRequest { generation: 1, host_routes, ..SyncRequest::default() }).unwrap();
         let settings = Settings { http_port: Some(0), https_port: Some(0), ..settings };
         let access_log = settings.access_log.as_deref().map(|path| AccessLog::open(path).unwrap());
@@ -152,7 +153,7 @@ fn endpoints(service: &str) -> Endpoints {
     let addresses: &[u8] = match service {
         "web" => &[1],
         "two" => &[1, 2],
-        "mixed" => &[1, 3],
+        "mixed" => &[3, 4, 5, 6, 1],
         "dead" => &[3],
         _ => &[],
     };
