@@ -88,7 +88,9 @@ impl Stages {
             Executor::new(self.client.clone(), Recorder::new(self.client.clone(), "gateway-controller", ""));
         let apply =
             async |actions| executor.apply(actions).await.failure.map_or(Ok(()), |it| Err(it.message()));
-        apply(definitions::plan(&existing).actions).await?;
+        for write in definitions::writes(&existing) {
+            apply(vec![Action::Write(write)]).await?;
+        }
         match Api::<GatewayClass>::all(self.client.clone()).get(CLASS).await {
             Ok(_) => Ok(()),
             Err(_) => apply(vec![Action::Write(definitions::create_class())]).await,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::objects::{GROUP, GatewayClass};
 use super::schema;
-use crate::action::{Kind, Plan, Target, Write, WrittenPart};
+use crate::action::{Kind, Target, Write, WrittenPart};
 use crate::gateway::{CLASS, CONTROLLER};
 use crate::object::{annotation, name};
 
@@ -59,27 +59,24 @@ pub fn names() -> impl Iterator<Item = String> {
 }
 
 /// Creates the definitions that are not among `existing`, and upgrades those that an older Coracle installed.
-#[must_use]
-pub fn plan(existing: &[ObjectMeta]) -> Plan {
-    let mut plan = Plan::default();
-    let mut types = None;
-    for definition in &DEFINITIONS {
+/// Each is made when it is asked for: together they are megabytes, which a process does not get back.
+pub fn writes(existing: &[ObjectMeta]) -> impl Iterator<Item = Write> + Send {
+    DEFINITIONS.iter().filter_map(|definition| {
         let old = existing.iter().find(|old| name(old) == definition.name());
         if old.is_some_and(|old| !is_ours_and_older(old)) {
-            continue;
+            return None;
         }
-        let types = types.get_or_insert_with(|| schema::parse(include_str!("definitions.txt")));
-        let (kind, mut object) = (Kind::of::<CustomResourceDefinition>(), definition.object(types));
-        plan.write(match old {
+        let schema = schema::parse(include_str!("definitions.txt"), definition.kind);
+        let (kind, mut object) = (Kind::of::<CustomResourceDefinition>(), definition.object(schema));
+        Some(match old {
             None => Write::Create { kind, namespace: None, object, narration: None },
             Some(old) => {
                 object["metadata"]["resourceVersion"] = json!(old.resource_version);
                 let target = Target { kind, namespace: None, name: definition.name() };
                 Write::Update { target, part: WrittenPart::Main, object }
             }
-        });
-    }
-    plan
+        })
+    })
 }
 
 /// Creates the GatewayClass that comes with the gateway.
@@ -119,8 +116,7 @@ impl Definition {
         format!("{}.{GROUP}", self.plural)
     }
 
-    fn object(&self, types: &schema::Types) -> Value {
-        let mut schema = types.get(self.kind).cloned().unwrap_or_default();
+    fn object(&self, mut schema: Value) -> Value {
         for (field, type_) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
             schema["properties"][field] = json!({ "type": type_ });
         }
@@ -181,8 +177,8 @@ mod tests {
             }
             let meta =
                 |name| serde_json::from_value(json!({ "name": name, "annotations": annotations })).unwrap();
-            let plan = plan(&names().skip(1).map(meta).collect::<Vec<_>>());
-            let verbs: Vec<_> = plan.writes().map(Write::verb).collect();
+            let existing: Vec<_> = names().skip(1).map(meta).collect();
+            let verbs: Vec<_> = writes(&existing).map(|write| write.verb()).collect();
             let expected: Vec<_> = ["create"].into_iter().chain([verb; 7].into_iter().flatten()).collect();
             assert_eq!(verbs, expected, "{case}");
         }
@@ -190,8 +186,8 @@ mod tests {
 
     #[test]
     fn every_type_and_default_of_the_text_is_known() {
-        for write in plan(&[]).writes() {
-            let Write::Create { object, .. } = write else { panic!("{write:?}") };
+        for write in writes(&[]) {
+            let Write::Create { object, .. } = &write else { panic!("{write:?}") };
             assert!(!object.to_string().contains(":null"), "{object}");
         }
     }

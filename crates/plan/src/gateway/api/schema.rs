@@ -17,24 +17,23 @@ const ABBREVIATIONS: [(&str, &str); 4] = [
     ),
 ];
 
-/// Schemas by the names of their types.
-pub(super) type Types = HashMap<String, Value>;
+/// By the name of a type: what follows that on its line, and its indented lines.
+type Types<'a> = HashMap<&'a str, (&'a str, Vec<&'a str>)>;
 
-/// Every type of a text.
-pub(super) fn parse(text: &str) -> Types {
+/// The schema of one type of a text.
+pub(super) fn parse(text: &str, name: &str) -> Value {
     let text = expand(text);
     let (mut types, mut current) = (Types::new(), "");
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (name, rest) = line.trim_start().split_once(' ').unwrap_or_default();
         if !line.starts_with(' ') {
-            types.insert(name.to_owned(), schema(rest, &types));
+            let (name, rest) = line.split_once(' ').unwrap_or_default();
+            types.insert(name, (rest, Vec::new()));
             current = name;
-        } else if let Some(mut extended) = types.remove(current) {
-            extend(&mut extended, name, rest, &types);
-            types.insert(current.to_owned(), extended);
+        } else if let Some((_, lines)) = types.get_mut(current) {
+            lines.push(line.trim_start());
         }
     }
-    types
+    of_type(name, &types)
 }
 
 fn expand(text: &str) -> String {
@@ -52,8 +51,9 @@ fn expand(text: &str) -> String {
     text
 }
 
-/// Applies an indented line, whose first word is `name`.
-fn extend(extended: &mut Value, name: &str, rest: &str, types: &Types) {
+/// Applies an indented line.
+fn extend(extended: &mut Value, line: &str, types: &Types) {
+    let (name, rest) = line.split_once(' ').unwrap_or_default();
     match name {
         "?" => {
             let (rule, message) = rest.split_once(" => ").unwrap_or_default();
@@ -107,7 +107,11 @@ fn of_type(name: &str, types: &Types) -> Value {
             json!({ "type": "array", "items": inner(), "x-kubernetes-list-type": "atomic" })
         }
         _ if name.starts_with('{') => json!({ "type": "object", "additionalProperties": inner() }),
-        _ => types.get(name).cloned().unwrap_or_default(),
+        _ => types.get(name).map_or(Value::Null, |(base, lines)| {
+            let mut named = schema(base, types);
+            lines.iter().for_each(|line| extend(&mut named, line, types));
+            named
+        }),
     }
 }
 

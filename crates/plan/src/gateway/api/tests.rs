@@ -72,13 +72,11 @@ impl World {
     }
 
     fn with(mut self, kind: &str, key: &str, spec: Value) -> Self {
-        static TYPES: std::sync::LazyLock<schema::Types> =
-            std::sync::LazyLock::new(|| schema::parse(include_str!("definitions.txt")));
         let (namespace, name) = key.split_once('/').unwrap();
         let created = Timestamp::from_second(self.0.len() as i64).unwrap();
         let metadata = json!({"namespace": namespace, "name": name, "generation": 3, "creationTimestamp": created.to_string()});
         let mut object = json!({"kind": kind, "metadata": metadata, "spec": spec});
-        default(&mut object, &TYPES[kind]);
+        default(&mut object, &schema::parse(include_str!("definitions.txt"), kind));
         self.0.push(object);
         self
     }
