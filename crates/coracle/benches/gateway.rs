@@ -81,7 +81,7 @@ fn proxy_config() -> String {
 }
 
 fn proxying(nginx: &Nginx) -> Figures {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(&[]);
     let ports = json!([{"name": "http", "port": 9000}]);
     let mut slice = object(
         "discovery.k8s.io/v1",
@@ -137,24 +137,25 @@ fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
 }
 
 fn waking() -> Figures {
-    let cluster = Cluster::start();
-    let others = std::env::var("CORACLE_BENCH_APPLICATIONS").map_or(0, |count| count.parse().unwrap());
-    let before = cluster.up.rss_mb();
-    cluster
-        .create((0..WAKES + 2 + others).flat_map(|number| application(&format!("app-{number}"))).collect());
-    // The first pod's code is compiled, and the controllers come to rest.
-    until(|| get(&format!("app-{}", WAKES + 1 + others)) == Some(200));
-    let idle_cpu = || {
-        let before = cluster.up.cpu_s();
-        std::thread::sleep(Duration::from_secs(3));
-        (cluster.up.cpu_s() - before) / 3.0 * 100.0
-    };
-    until(|| idle_cpu() < 10.0);
-    let mut figures = vec![("at zero: CPU (% of a core)".to_owned(), idle_cpu())];
-    figures.push((
-        "at zero: RSS per application, with its objects (KB)".into(),
-        (cluster.up.rss_mb() - before) * 1e3 / (WAKES + 2 + others) as f64,
-    ));
+    let count =
+        WAKES + 2 + std::env::var("CORACLE_BENCH_APPLICATIONS").map_or(0, |count| count.parse().unwrap());
+    let applications = || (0..count).flat_map(|number| application(&format!("app-{number}")));
+    // The same objects where nothing serves or wakes them.
+    let inert = applications().map(|mut object| {
+        object["metadata"]["annotations"].take();
+        object
+    });
+    let objects_kb = Cluster::start(&["--disable-gateway"]).cost_kb(inert.collect()) / count as f64;
+    let cluster = Cluster::start(&[]);
+    let all_kb = cluster.cost_kb(applications().collect()) / count as f64;
+    let mut figures = vec![
+        ("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent()),
+        ("at zero: RSS per application, with its objects (KB)".into(), all_kb),
+        ("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb),
+    ];
+    // The first pod's code is compiled.
+    until(|| get(&format!("app-{}", count - 1)) == Some(200));
+    until(|| cluster.cpu_percent() < 10.0);
     let wake = |number| {
         std::thread::sleep(Duration::from_millis(50));
         let began = Instant::now();
@@ -175,7 +176,8 @@ fn waking() -> Figures {
 fn application(name: &str) -> [Value; 3] {
     let labels = json!({"app": name});
     let container = json!({"name": "app", "image": "coracle.local/samples/hello", "readinessProbe": {"tcpSocket": {"port": 8080}}});
-    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+    let spec = json!({"containers": [container], "enableServiceLinks": false});
+    let template = json!({"metadata": {"labels": labels}, "spec": spec});
     let mut deployment = object(
         "apps/v1",
         "Deployment",
@@ -238,9 +240,24 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start() -> Self {
+    fn start(arguments: &[&str]) -> Self {
         let data = tempfile::tempdir().unwrap();
-        Self { up: Up::start(data.path(), &[]).1, data }
+        Self { up: Up::start(data.path(), arguments).1, data }
+    }
+
+    /// By how much memory has grown when the controllers have come to rest with these objects.
+    fn cost_kb(&self, objects: Vec<Value>) -> f64 {
+        let before = self.up.rss_mb();
+        self.create(objects);
+        until(|| self.cpu_percent() < 10.0);
+        (self.up.rss_mb() - before) * 1e3
+    }
+
+    /// Of a core, over three seconds.
+    fn cpu_percent(&self) -> f64 {
+        let before = self.up.cpu_s();
+        std::thread::sleep(Duration::from_secs(3));
+        (self.up.cpu_s() - before) / 3.0 * 100.0
     }
 
     fn create(&self, objects: Vec<Value>) {

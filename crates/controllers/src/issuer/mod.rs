@@ -5,6 +5,7 @@ mod acme;
 mod cluster;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_acme::certificate::inspect;
@@ -94,7 +95,7 @@ impl IssuerLoop {
         let (ingresses, classes) = (self.informers.get::<Ingress>(), self.informers.get::<IngressClass>());
         tokio::join!(ingresses.synced(), classes.synced());
         let mut wakes = select_all([
-            changes(&ingresses, |_| true),
+            changes(&ingresses, may_ask),
             changes(&classes, |_| true),
             changes(&self.informers.get::<Gateway>(), |_| true),
             changes(&self.informers.get::<GatewayClass>(), |_| true),
@@ -222,6 +223,16 @@ impl Delay {
     fn failed(message: String) -> Self {
         Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY }
     }
+}
+
+/// Each round reads all Ingresses, so those without TLS, and new statuses, begin none.
+fn may_ask(change: &Change<Ingress>) -> bool {
+    let has_tls = |ingress: &Arc<Ingress>| ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
+    let is_same = |old: &Ingress, new: &Ingress| {
+        old.spec == new.spec && old.metadata.annotations == new.metadata.annotations
+    };
+    change.old().into_iter().chain([change.object()]).any(has_tls)
+        && !matches!(change, Change::Updated { old, new } if is_same(old, new))
 }
 
 /// A Secret that is in the way may be of any type.

@@ -6,6 +6,7 @@ mod http;
 
 use coracle_cri::runtime::v1::{ContainerConfig, PodSandboxConfig};
 use serde::Deserialize;
+use std::collections::HashMap;
 
 pub(crate) use http::HttpSettings;
 
@@ -135,17 +136,15 @@ fn arguments(config: &ContainerConfig) -> Vec<String> {
 /// As given, later entries of a name over earlier ones, and `HOSTNAME` and `PWD` as a
 /// shell would have them.
 fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)> {
-    let mut env: Vec<(String, String)> = Vec::with_capacity(config.envs.len() + 2);
-    if !hostname.is_empty() {
-        env.push(("HOSTNAME".to_owned(), hostname.to_owned()));
-    }
-    if !config.working_dir.is_empty() {
-        env.push(("PWD".to_owned(), config.working_dir.clone()));
-    }
-    for given in &config.envs {
-        match env.iter_mut().find(|(name, _)| *name == given.key) {
-            Some((_, value)) => value.clone_from(&given.value),
-            None => env.push((given.key.clone(), given.value.clone())),
+    let defaults = [("HOSTNAME", hostname), ("PWD", &config.working_dir)];
+    let defaults = defaults.into_iter().filter(|(_, value)| !value.is_empty());
+    // There are seven variables for each Service of the namespace.
+    let (mut env, mut indexes) = (Vec::<(String, String)>::new(), HashMap::new());
+    for (name, value) in defaults.chain(config.envs.iter().map(|given| (&*given.key, &*given.value))) {
+        let index = *indexes.entry(name).or_insert(env.len());
+        match env.get_mut(index) {
+            Some((_, earlier)) => value.clone_into(earlier),
+            None => env.push((name.to_owned(), value.to_owned())),
         }
     }
     env

@@ -63,7 +63,9 @@ impl<'a> Application<'a> {
             container["args"] = json!(arguments);
         }
         let labels = json!({NAME_LABEL: self.name});
-        let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+        // Beside some hundred Services their variables are more than many programs have room for.
+        let spec = json!({"containers": [container], "enableServiceLinks": false});
+        let template = json!({"metadata": {"labels": labels}, "spec": spec});
         let mut deployment = self.object(
             "apps/v1",
             "Deployment",
