@@ -1,8 +1,8 @@
 //! The program that ships: every crate optimised fully, and for what the program does under load
 //! (profile-guided optimisation, as in the rustc book).
 
-use std::ffi::OsString;
-use std::path::Path;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,6 +15,8 @@ use crate::{cargo_command, run};
 const BENCHMARKS: [&str; 2] = ["cluster", "api"];
 /// And modules to compile, of `wasm-samples/prebuilt`: code that the load never runs is optimised for size.
 const MODULES: [&str; 2] = ["toolbox", "coreutils"];
+/// The oldest C library that a portable program runs with: CentOS 7's, and that of Python's manylinux2014.
+const GLIBC: &str = "2.17";
 
 /// Builds the program twice, the second time with what the first counted under load, and says where it is.
 ///
@@ -22,13 +24,47 @@ const MODULES: [&str; 2] = ["toolbox", "coreutils"];
 /// When a build or a benchmark fails, and without an `llvm-profdata` that fits the compiler.
 pub fn build(root: &Path) -> Result<()> {
     let compiler = Compiler::ask()?;
+    let profile = train(root, &compiler)?;
+    println!("{}", compile(root, "build", &compiler.host, &flag("-Cprofile-use=", &profile))?.display());
+    Ok(())
+}
+
+/// Builds a program for each target that runs on old systems too; answers targets and paths. Counts fit only the
+/// target that they were taken on, so others than this machine's are optimised without.
+///
+/// # Errors
+/// As [`build`], and without `cargo-zigbuild` for Linux.
+pub fn build_portable(
+    root: &Path,
+    compiler: &Compiler,
+    targets: &[String],
+) -> Result<Vec<(String, PathBuf)>> {
+    let is_linux = |target: &String| target.contains("-linux-");
+    if targets.iter().any(is_linux) && !crate::installed("cargo-zigbuild") {
+        bail!("programs for Linux are linked by Zig: `pip install cargo-zigbuild ziglang`");
+    }
+    let build = |target: &String| {
+        let flags = if *target == compiler.host {
+            flag("-Cprofile-use=", &train(root, compiler)?)
+        } else {
+            OsString::new()
+        };
+        Ok((
+            target.clone(),
+            compile(root, if is_linux(target) { "zigbuild" } else { "build" }, target, &flags)?,
+        ))
+    };
+    targets.iter().map(build).collect()
+}
+
+/// Builds the program with counters, puts load on it, and answers the file with the counts.
+fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let merger = compiler.profile_merger()?;
     let target = metadata(root)?.target_directory;
-    let program = target.join(&compiler.host).join("dist/coracle");
     let counts = target.join("dist-counts");
     remove_dir(&counts)?;
 
-    compile(root, &compiler, "-Cprofile-generate=", &counts)?;
+    let program = compile(root, "build", &compiler.host, &flag("-Cprofile-generate=", &counts))?;
     for benchmark in BENCHMARKS {
         let arguments = ["bench", "-p", "coracle", "--bench", benchmark];
         let mut command = cargo_command(root, &arguments);
@@ -40,18 +76,21 @@ pub fn build(root: &Path) -> Result<()> {
     if !status.with_context(|| merger.display().to_string())?.success() {
         bail!("{} failed", merger.display());
     }
-    compile(root, &compiler, "-Cprofile-use=", &merged)?;
-    println!("{}", program.display());
-    Ok(())
+    Ok(merged)
 }
 
-/// Builds with a flag for what the program consists of. Naming a target keeps the flag from what only the
-/// build runs.
-fn compile(root: &Path, compiler: &Compiler, flag: &str, path: &Path) -> Result<()> {
-    let arguments = ["build", "-p", "coracle", "--profile", "dist", "--target", &compiler.host];
-    let mut flag = OsString::from(flag);
-    flag.push(path);
-    run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flag), &arguments)
+/// Builds with a flag for what the program consists of, and answers its path. Naming a target keeps the flag from
+/// what only the build runs.
+fn compile(root: &Path, subcommand: &str, target: &str, flag: &OsStr) -> Result<PathBuf> {
+    let is_versioned = subcommand == "zigbuild" && target.ends_with("-gnu");
+    let named = if is_versioned { format!("{target}.{GLIBC}") } else { target.to_owned() };
+    let arguments = [subcommand, "-p", "coracle", "--profile", "dist", "--target", &named];
+    run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flag), &arguments)?;
+    Ok(metadata(root)?.target_directory.join(target).join("dist/coracle"))
+}
+
+fn flag(name: &str, path: &Path) -> OsString {
+    [name.as_ref(), path.as_os_str()].into_iter().collect()
 }
 
 fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
@@ -70,7 +109,11 @@ fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn remove_dir(dir: &Path) -> Result<()> {
+/// Removes a directory, if it is there.
+///
+/// # Errors
+/// Those of the file system.
+pub fn remove_dir(dir: &Path) -> Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| dir.display().to_string())

@@ -4,6 +4,7 @@ mod compiler;
 mod dist;
 mod layers;
 mod modules;
+mod release;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +34,8 @@ enum Task {
     Fix,
     /// Builds the program that ships, optimised for its work under load. Takes two builds.
     Dist,
+    /// Makes the files of a release: tarballs, packages for Debian, Python and npm, an image.
+    Release(release::Release),
     /// Prints the layers and what each crate depends on.
     Map,
 }
@@ -43,6 +46,7 @@ fn main() -> Result<()> {
         Task::Verify { no_tests } => verify(&root, no_tests),
         Task::Fix => fix(&root),
         Task::Dist => dist::build(&root),
+        Task::Release(release) => release.run(&root),
         Task::Map => {
             print!("{}", layers::map(&root)?);
             Ok(())

@@ -1,0 +1,84 @@
+//! The files of a release: programs for each target, completions and man pages, which `packaging/package.py` packs.
+//! See `docs/releasing.md`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+
+use crate::compiler::Compiler;
+use crate::dist;
+use crate::layers::metadata;
+
+/// `cargo xtask release`.
+#[derive(Args)]
+pub struct Release {
+    /// Build for this target, by `cargo zigbuild` if it is Linux; default: this machine's, unless --binary is given.
+    #[arg(long = "target", value_name = "TRIPLE")]
+    targets: Vec<String>,
+    /// Take a program that was built elsewhere.
+    #[arg(long = "binary", value_name = "TRIPLE=PATH", value_parser = binary)]
+    binaries: Vec<(String, PathBuf)>,
+    /// Where the files go; default: `release-VERSION` in the target directory.
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+impl Release {
+    /// Builds and packs.
+    ///
+    /// # Errors
+    /// When a tool is missing or fails, or none of the programs runs on this machine.
+    pub fn run(self, root: &Path) -> Result<()> {
+        let Self { mut targets, mut binaries, out } = self;
+        let (compiler, version) = (Compiler::ask()?, env!("CARGO_PKG_VERSION"));
+        if targets.is_empty() && binaries.is_empty() {
+            targets.push(compiler.host.clone());
+        }
+        let processor = |triple: &str| triple.trim_end_matches("-gnu").trim_end_matches("-musl").to_owned();
+        let mut all = targets.iter().chain(binaries.iter().map(|(triple, _)| triple));
+        let native = all.find(|triple| processor(triple) == processor(&compiler.host)).cloned();
+        let native =
+            native.context("one of the programs must run here: it writes completions and man pages")?;
+        binaries.extend(dist::build_portable(root, &compiler, &targets)?);
+
+        let target_dir = metadata(root)?.target_directory;
+        let share = target_dir.join("release-share");
+        for (_, program) in binaries.iter().filter(|(triple, _)| *triple == native) {
+            write_share(program, &share)?;
+        }
+        let mut package = Command::new(root.join("packaging/package.py"));
+        package.args(["--version", version, "--share"]).arg(share);
+        package.arg("--out").arg(out.unwrap_or_else(|| target_dir.join(format!("release-{version}"))));
+        for (triple, program) in &binaries {
+            package.arg("--binary").arg(format!("{triple}={}", program.display()));
+        }
+        ensure!(
+            package.status().context("packaging/package.py does not start")?.success(),
+            "packaging failed"
+        );
+        Ok(())
+    }
+}
+
+fn write_share(program: &Path, share: &Path) -> Result<()> {
+    let printed = |command: &mut Command| {
+        let output = command.output().with_context(|| program.display().to_string())?;
+        ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(output.stdout)
+    };
+    dist::remove_dir(share)?;
+    fs::create_dir_all(share.join("completions"))?;
+    for shell in ["bash", "zsh", "fish"] {
+        let script = printed(Command::new(program).args(["completion", shell]))?;
+        fs::write(share.join(format!("completions/coracle.{shell}")), script)?;
+    }
+    printed(Command::new(program).arg("man").arg(share.join("man"))).map(drop)
+}
+
+fn binary(text: &str) -> Result<(String, PathBuf)> {
+    let (triple, path) = text.split_once('=').context("expected TRIPLE=PATH")?;
+    Ok((triple.to_owned(), fs::canonicalize(path).with_context(|| path.to_owned())?))
+}
