@@ -4,6 +4,7 @@
 mod acme;
 mod certs;
 mod controls;
+mod diagnosis;
 mod gateway;
 mod image;
 mod nodes;
@@ -25,6 +26,7 @@ use crate::logs::Format;
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
+pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
@@ -93,6 +95,16 @@ pub enum Command {
     /// Control an ephemeral cluster.
     #[command(flatten)]
     Control(ControlCommand),
+    /// Look at ports, disk, limits, clock, proxies, certificates and the cluster, and say what to do.
+    Doctor(DoctorArgs),
+    /// Keep the state of a cluster for later.
+    #[command(subcommand)]
+    Debug(DebugCommand),
+    /// Write man pages.
+    Man {
+        /// Into which folder.
+        dir: PathBuf,
+    },
     /// Print the version.
     Version,
     /// Print a completion script.

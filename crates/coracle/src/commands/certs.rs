@@ -49,18 +49,37 @@ fn folders(dir: &Path) -> Result<Vec<PathBuf>> {
 fn list(dir: &Path) -> Result<()> {
     println!("{:<12} {:<6} CERTIFICATE", "ENDS", "DAYS");
     let now = Timestamp::now();
+    for Certificate { path, ends, .. } in certificates(dir)? {
+        let days = ends.duration_since(now).as_hours() / 24;
+        println!("{:<12} {days:<6} {}", ends.strftime("%Y-%m-%d").to_string(), path.display());
+    }
+    Ok(())
+}
+
+/// A certificate's file, and when it is valid.
+pub(super) struct Certificate {
+    pub(super) path: PathBuf,
+    pub(super) begins: Timestamp,
+    pub(super) ends: Timestamp,
+}
+
+/// All of a data directory.
+pub(super) fn certificates(dir: &Path) -> Result<Vec<Certificate>> {
+    let mut found = Vec::new();
     for folder in folders(dir)? {
-        for entry in std::fs::read_dir(&folder)? {
+        for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
             let path = entry?.path();
             if path.extension().is_none_or(|end| end != "crt") {
                 continue;
             }
             let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-            let (_, ends) = validity(&text).with_context(|| path.display().to_string())?;
-            let days = (ends - now.as_second()) / (24 * 60 * 60);
-            let date = Timestamp::from_second(ends)?.strftime("%Y-%m-%d").to_string();
-            println!("{:<12} {days:<6} {}", date, path.display());
+            let (begins, ends) = validity(&text).with_context(|| path.display().to_string())?;
+            found.push(Certificate {
+                path,
+                begins: Timestamp::from_second(begins)?,
+                ends: Timestamp::from_second(ends)?,
+            });
         }
     }
-    Ok(())
+    Ok(found)
 }

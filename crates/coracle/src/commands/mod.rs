@@ -2,6 +2,8 @@
 
 mod certs;
 mod controls;
+mod debug;
+mod doctor;
 mod image;
 mod nodes;
 mod parts;
@@ -50,6 +52,11 @@ pub fn run(command: Command) -> Result<()> {
         Command::Store(arguments) => block_on(store::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
         Command::Control(command) => block_on(controls::run(command)),
+        Command::Doctor(arguments) => block_on(doctor::run(arguments)),
+        Command::Debug(command) => block_on(debug::run(command)),
+        Command::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
+            .with_context(|| dir.display().to_string()),
         Command::Version => {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())

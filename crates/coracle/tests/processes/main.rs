@@ -4,6 +4,7 @@
 mod agents;
 mod compiling;
 mod controls;
+mod diagnosis;
 mod failover;
 mod languages;
 mod masters;

@@ -1,0 +1,55 @@
+//! `coracle doctor` and `coracle debug`.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::DataDirArg;
+
+/// `coracle doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// The cluster that is looked at, if one runs.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Address that a cluster would listen on.
+    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
+    pub bind_address: IpAddr,
+    /// Port that its API server would have.
+    #[arg(long, default_value_t = 6443)]
+    pub port: u16,
+}
+
+/// `coracle debug`.
+#[derive(Debug, Subcommand)]
+pub enum DebugCommand {
+    /// Write a cluster's objects, events, logs and metrics into a folder. Secrets are left out.
+    Dump {
+        /// Which cluster.
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// The folder; it must be new or empty.
+        #[arg(short, long, value_name = "DIR", default_value = "coracle-dump")]
+        output: PathBuf,
+    },
+}
+
+/// Names a running cluster.
+#[derive(Debug, Args)]
+pub struct ClusterArgs {
+    /// The cluster; default: that of the data directory.
+    #[arg(long, env = "KUBECONFIG")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Where the cluster's state lives.
+    #[command(flatten)]
+    pub dir: DataDirArg,
+}
+
+impl ClusterArgs {
+    /// The path of its kubeconfig, which need not exist.
+    #[must_use]
+    pub fn kubeconfig_path(&self) -> PathBuf {
+        crate::images::kubeconfig_path(self.kubeconfig.as_deref(), &self.dir.data_dir)
+    }
+}

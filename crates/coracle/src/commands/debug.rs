@@ -1,0 +1,197 @@
+//! `coracle debug dump`: what a failed job should keep of its cluster. It uses only the API, with the user's rights.
+//! What cannot be read is noted in `errors.txt` and costs nothing else: a cluster is dumped when it is broken.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_api::meta::{self, text};
+use kube::api::ListParams;
+use kube::core::Request;
+use serde_json::Value;
+
+use crate::cli::DebugCommand;
+use crate::datadir::make_private;
+
+/// Objects in one answer.
+const PAGE_OBJECTS: u32 = 500;
+/// Of each log the last lines are kept, and of those no more than these bytes.
+const LOG_LINES_MAX: usize = 10_000;
+const LOG_BYTES_MAX: usize = 8 << 20;
+/// For one request; a node or an extension server may hang.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Paths of the server that are kept as they are, and their files.
+const PAGES: [(&str, &str); 3] =
+    [("/version", "version.json"), ("/readyz?verbose", "readyz.txt"), ("/metrics", "metrics.txt")];
+
+pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
+    let client = coracle_client::remote(&cluster.kubeconfig_path(), &crate::server::agent("debug")).await;
+    let client = client.context("no cluster: name one with --kubeconfig")?;
+    let is_new = fs::read_dir(&output).map_or(true, |mut entries| entries.next().is_none());
+    ensure!(is_new, "{} is not empty: choose another with --output", output.display());
+    let mut dump = Dump { client, dir: output, events: Vec::new(), logs: Vec::new(), errors: String::new() };
+    let groups = dump.get_json("/apis").await.context("the cluster does not answer")?;
+    make_private(&dump.dir)?;
+    let preferred = items(&groups["groups"]).map(|group| text(&group["preferredVersion"], "groupVersion"));
+    for root in ["/api/v1".to_owned()].into_iter().chain(preferred.map(|version| format!("/apis/{version}")))
+    {
+        let outcome = dump.group(&root).await;
+        dump.note(&root, outcome);
+    }
+    let pages = PAGES.map(|(path, file)| (path.to_owned(), PathBuf::from(file)));
+    for (path, file) in pages.into_iter().chain(std::mem::take(&mut dump.logs)) {
+        let outcome = async { dump.write(&file, &dump.get(&path).await?) }.await;
+        dump.note(&path, outcome);
+    }
+    dump.events.sort();
+    dump.write("events.txt".as_ref(), &dump.events.concat())?;
+    if !dump.errors.is_empty() {
+        dump.write("errors.txt".as_ref(), &dump.errors)?;
+        eprintln!("{} things could not be read; errors.txt says why", dump.errors.lines().count());
+    }
+    println!("{}", dump.dir.display());
+    Ok(())
+}
+
+struct Dump {
+    client: kube::Client,
+    dir: PathBuf,
+    /// Lines that begin with their time.
+    events: Vec<String>,
+    /// The path of each log at the server, and its file.
+    logs: Vec<(String, PathBuf)>,
+    errors: String,
+}
+
+impl Dump {
+    async fn group(&mut self, root: &str) -> Result<()> {
+        let discovery = self.get_json(root).await?;
+        let group = text(&discovery, "groupVersion").rsplit_once('/').map_or("core", |(group, _)| group);
+        for resource in items(&discovery["resources"]) {
+            let plural = text(resource, "name");
+            // Events are there twice.
+            let is_left_out = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
+            if !is_left_out && items(&resource["verbs"]).any(|verb| verb == "list") {
+                let (path, file) = (format!("{root}/{plural}"), file_of(&["objects", group, plural], "yaml"));
+                let outcome = self.resource(&path, text(&discovery, "groupVersion"), resource, &file).await;
+                self.note(&path, outcome);
+            }
+        }
+        Ok(())
+    }
+
+    /// A resource without objects gets no file.
+    async fn resource(&mut self, path: &str, version: &str, resource: &Value, file: &Path) -> Result<()> {
+        let (mut params, mut written) = (ListParams::default().limit(PAGE_OBJECTS), None);
+        loop {
+            let mut page = self.get_json(&Request::new(path).list(&params)?.uri().to_string()).await?;
+            for object in page["items"].as_array_mut().into_iter().flatten().filter(|it| it.is_object()) {
+                (object["apiVersion"], object["kind"]) = (version.into(), resource["kind"].clone());
+                object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
+                match path {
+                    "/api/v1/pods" => self.logs.extend(logs_of(object)),
+                    "/api/v1/events" => self.events.push(event_line(object)),
+                    _ => {}
+                }
+                let out = match &mut written {
+                    Some(out) => out,
+                    None => written.insert(self.create(file)?),
+                };
+                out.write_all(format!("---\n{}", serde_saphyr::to_string(object)?).as_bytes())?;
+            }
+            match text(&page["metadata"], "continue") {
+                "" => return Ok(()),
+                token => params.continue_token = Some(token.to_owned()),
+            }
+        }
+    }
+
+    async fn get(&self, path: &str) -> Result<String> {
+        let request = http::Request::get(path).body(kube::client::Body::empty())?;
+        let exchange = async {
+            let (head, body) = self.client.send(request).await?.into_parts();
+            // Programs log what they like, UTF-8 or not.
+            let body = String::from_utf8_lossy(&body.collect_bytes().await?).into_owned();
+            ensure!(head.status.is_success(), "{}: {}", head.status, body.replace('\n', " "));
+            Ok(body)
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.context("no answer")?
+    }
+
+    async fn get_json(&self, path: &str) -> Result<Value> {
+        let value: Value = serde_json::from_str(&self.get(path).await?)?;
+        ensure!(value.is_object(), "the answer is no object");
+        Ok(value)
+    }
+
+    fn write(&self, file: &Path, text: &str) -> Result<()> {
+        self.create(file)?.write_all(text.as_bytes()).with_context(|| file.display().to_string())
+    }
+
+    fn create(&self, file: &Path) -> Result<File> {
+        let path = self.dir.join(file);
+        let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| File::create(&path));
+        created.with_context(|| path.display().to_string())
+    }
+
+    fn note(&mut self, path: &str, outcome: Result<()>) {
+        if let Err(error) = outcome {
+            // Writing to a string cannot fail.
+            let _ = writeln!(self.errors, "{path}: {error:#}");
+        }
+    }
+}
+
+/// Of each container that has run: the path of its log and a file, also for its last run before this one.
+fn logs_of(pod: &Value) -> Vec<(String, PathBuf)> {
+    let (namespace, name) = (text(&pod["metadata"], "namespace"), meta::name(pod));
+    let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
+    let mut logs = Vec::new();
+    for status in lists.iter().flat_map(|list| items(&pod["status"][list])) {
+        let container = text(status, "name");
+        let runs = [
+            (status["state"]["waiting"].is_null(), false, "log"),
+            (status["lastState"]["terminated"].is_object(), true, "previous.log"),
+        ];
+        for (_, previous, extension) in runs.into_iter().filter(|(has_run, ..)| *has_run) {
+            let bounds = format!("tailLines={LOG_LINES_MAX}&limitBytes={LOG_BYTES_MAX}");
+            let query = format!("container={container}&previous={previous}&timestamps=true&{bounds}");
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/log?{query}");
+            logs.push((path, file_of(&["logs", namespace, name, container], extension)));
+        }
+    }
+    logs
+}
+
+fn event_line(event: &Value) -> String {
+    let times = [&event["lastTimestamp"], &event["eventTime"], &event["metadata"]["creationTimestamp"]];
+    let time = times.into_iter().find_map(Value::as_str).unwrap_or_default();
+    let [kind, namespace, name] =
+        ["kind", "namespace", "name"].map(|key| text(&event["involvedObject"], key));
+    let [type_, reason, message] = ["type", "reason", "message"].map(|key| text(event, key));
+    format!("{time} {type_} {reason} {kind} {namespace}/{name}: {}\n", message.replace('\n', " "))
+}
+
+/// A path of names that a server has chosen, which stays inside the dump.
+fn file_of(names: &[&str], extension: &str) -> PathBuf {
+    let safe =
+        |name: &&str| format!("{}{}", if name.starts_with('.') { "_" } else { "" }, name.replace('/', "_"));
+    names.iter().map(safe).collect::<PathBuf>().with_added_extension(extension)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_leads_out_of_the_dump() {
+        assert_eq!(file_of(&["logs", "..", "/etc", "a.b"], "log"), Path::new("logs/_../_etc/a.b.log"));
+    }
+}

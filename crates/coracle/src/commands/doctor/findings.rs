@@ -1,0 +1,316 @@
+//! What facts about a machine mean for a cluster. Nothing here looks at the machine.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use coracle_api::meta::{self, text};
+use hyper_util::client::proxy::matcher::Matcher;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::commands::certs::Certificate;
+
+/// Shares of a disk, in percent, below which nodes by default evict pods, and remove unused images.
+const EVICTION_PERCENT: u64 = 5;
+const IMAGE_GC_PERCENT: u64 = 15;
+/// Open files below which a few hundred connections use up the gateway's half.
+const FILES_MIN: u64 = 4096;
+/// Linux's default, which is enough for all containers of a node.
+const MEMORY_MAPS_MIN: u64 = 65_530;
+/// `vm.overcommit_memory` that counts every writable mapping.
+const OVERCOMMIT_NEVER: u64 = 2;
+/// Seconds between two clocks from which tokens and Leases suffer.
+const SKEW_S_MAX: u64 = 30;
+/// 2026-01-01: a machine without a battery believes in an earlier time until it has been told.
+const EARLIEST_TIME_S: i64 = 1_767_225_600;
+const SET_CLOCK: &str = "Set the clock: `timedatectl set-ntp true`.";
+
+/// How bad a finding is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Level {
+    Ok,
+    /// A cluster runs, with less than its user may expect.
+    Warning,
+    Problem,
+}
+
+/// One line of the report.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) level: Level,
+    pub(super) subject: &'static str,
+    pub(super) text: String,
+    /// What to do; empty where all is well.
+    pub(super) advice: String,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum PortUse {
+    ApiServer,
+    Peers,
+    Gateway { fallback: u16 },
+}
+
+/// What an ordinary user has of a file system.
+pub(super) struct Disk {
+    pub(super) free_bytes: u64,
+    pub(super) bytes: u64,
+    pub(super) free_inodes: u64,
+    /// 0 where it has no fixed number.
+    pub(super) inodes: u64,
+}
+
+/// `None` is no limit, or none that is known.
+#[derive(Default)]
+pub(super) struct Limits {
+    pub(super) files: Option<u64>,
+    pub(super) address_space_bytes: Option<u64>,
+    pub(super) memory_maps: Option<u64>,
+    pub(super) overcommit_mode: Option<u64>,
+}
+
+pub(super) fn port(port: u16, purpose: PortUse, bind: &dyn Fn(u16) -> Result<(), ErrorKind>) -> Finding {
+    let Err(error) = bind(port) else { return ok("ports", format!("{port} is free")) };
+    let text = format!("{port} cannot be opened: {error}");
+    let stop = format!("Stop what has it (`ss -ltnp sport = :{port}`), or");
+    match purpose {
+        _ if error == ErrorKind::AddrNotAvailable => {
+            finding(Level::Problem, "ports", text, "Give --bind-address an address of this machine.")
+        }
+        PortUse::ApiServer => {
+            finding(Level::Problem, "ports", text, format!("{stop} choose another with --port."))
+        }
+        PortUse::Peers => {
+            finding(Level::Warning, "ports", text, format!("{stop} give `coracle server` a --peer-port."))
+        }
+        PortUse::Gateway { fallback } if error == ErrorKind::PermissionDenied => {
+            let (level, instead) = match bind(fallback) {
+                Ok(()) => (Level::Ok, format!("the gateway will use {fallback}")),
+                Err(error) => (Level::Warning, format!("nor can {fallback}: {error}")),
+            };
+            let advice = "To allow it: `sudo setcap cap_net_bind_service=+ep $(which coracle)`.";
+            finding(level, "ports", format!("{text}; {instead}"), advice)
+        }
+        PortUse::Gateway { .. } => finding(
+            Level::Warning,
+            "ports",
+            text,
+            format!("{stop} see --gateway-http-port and --gateway-https-port."),
+        ),
+    }
+}
+
+pub(super) fn disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
+    let disk = match disk {
+        Ok(disk) => disk,
+        Err(error) => {
+            let text = format!("{} cannot be written: {error}", dir.display());
+            return finding(
+                Level::Problem,
+                "disk",
+                text,
+                "Choose another with --data-dir, or use --ephemeral.",
+            );
+        }
+    };
+    let percent = |free: u64, all: u64| free.saturating_mul(100).checked_div(all).unwrap_or(100);
+    let (bytes, inodes) = (percent(disk.free_bytes, disk.bytes), percent(disk.free_inodes, disk.inodes));
+    let text = format!(
+        "{} has {} MiB free ({bytes}%), and {inodes}% of its inodes",
+        dir.display(),
+        disk.free_bytes >> 20
+    );
+    if bytes.min(inodes) < EVICTION_PERCENT {
+        let advice =
+            format!("Below {EVICTION_PERCENT}% pods are evicted. Make room, or lower --eviction-hard.");
+        finding(Level::Problem, "disk", text, advice)
+    } else if bytes < IMAGE_GC_PERCENT {
+        let advice =
+            "Unused images are removed, loaded ones too. Make room, or raise --image-gc-high-threshold.";
+        finding(Level::Warning, "disk", text, advice)
+    } else {
+        ok("disk", text)
+    }
+}
+
+pub(super) fn limits(limits: &Limits) -> Vec<Finding> {
+    let warning = |text: String, advice: &str| finding(Level::Warning, "limits", text, advice);
+    let files = limits.files.filter(|files| *files < FILES_MIN).map(|files| {
+        warning(
+            format!("only {files} files may be open"),
+            "Raise `ulimit -Hn`, or LimitNOFILE of the systemd unit.",
+        )
+    });
+    let space = limits.address_space_bytes.map(|bytes| {
+        let text = format!("address space is limited to {} GiB, and each container reserves 4", bytes >> 30);
+        warning(text, "Remove `ulimit -v` or LimitAS: reserved addresses are not memory.")
+    });
+    let maps = limits.memory_maps.filter(|maps| *maps < MEMORY_MAPS_MIN).map(|maps| {
+        let advice = format!("Run `sysctl vm.max_map_count={MEMORY_MAPS_MIN}`.");
+        warning(format!("only {maps} memory maps are allowed, and each container needs 6"), &advice)
+    });
+    let overcommit = (limits.overcommit_mode == Some(OVERCOMMIT_NEVER)).then(|| {
+        warning("reserved stacks count as memory in use".to_owned(), "Run `sysctl vm.overcommit_memory=0`.")
+    });
+    or_ok(
+        [files, space, maps, overcommit].into_iter().flatten(),
+        ok("limits", "open files and address space suffice"),
+    )
+}
+
+/// The proxy's URL is not shown: it may have a password.
+pub(super) fn proxy(server: &str, proxies: &Matcher) -> Finding {
+    let is_proxied = |url: &str| url.parse().is_ok_and(|url| proxies.intercept(&url).is_some());
+    if is_proxied(server) {
+        let host = server.parse::<http::Uri>().ok().and_then(|url| url.host().map(str::to_owned));
+        let advice = format!("Add {} to NO_PROXY.", host.unwrap_or_default());
+        finding(
+            Level::Warning,
+            "proxies",
+            format!("clients may send requests for {server} to HTTPS_PROXY"),
+            advice,
+        )
+    } else if is_proxied("https://registry.invalid") {
+        ok("proxies", "images are pulled through HTTPS_PROXY; the cluster is reached without it")
+    } else {
+        ok("proxies", "none is set")
+    }
+}
+
+pub(super) fn clock(now: Timestamp, server: Option<Timestamp>) -> Finding {
+    let text = format!("it is {}", now.strftime("%F %T UTC"));
+    match server.map(|server| now.as_second().abs_diff(server.as_second())) {
+        _ if now.as_second() < EARLIEST_TIME_S => finding(Level::Problem, "clock", text, SET_CLOCK),
+        Some(skew) if skew > SKEW_S_MAX => {
+            finding(Level::Problem, "clock", format!("{text}, {skew} s off the API server's time"), SET_CLOCK)
+        }
+        Some(_) => ok("clock", format!("{text}, as at the API server")),
+        None => ok("clock", text),
+    }
+}
+
+/// Those of nodes are renewed long before the last tenth of their lives.
+pub(super) fn certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
+    let judge = |Certificate { path, begins, ends }: &Certificate| {
+        let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
+        let (level, text, advice) = if now < *begins {
+            (Level::Problem, format!("{path} begins only at {}", date(begins)), SET_CLOCK)
+        } else if now > *ends {
+            let advice = "A node joins again with a token from `coracle token create --agent`.";
+            (Level::Problem, format!("{path} has ended at {}", date(ends)), advice)
+        } else if ends.duration_since(now) < ends.duration_since(*begins) / 10 {
+            (
+                Level::Warning,
+                format!("{path} ends at {}", date(ends)),
+                "On a node, run `coracle certs rotate`.",
+            )
+        } else {
+            return None;
+        };
+        Some(finding(level, "certificates", text, advice))
+    };
+    or_ok(
+        certificates.iter().filter_map(judge),
+        ok("certificates", format!("{} are valid", certificates.len())),
+    )
+}
+
+pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
+    finding(
+        Level::Problem,
+        "certificates",
+        format!("{error:#}"),
+        "Run as the directory's owner, or restore the file.",
+    )
+}
+
+/// Judges a NodeList.
+pub(super) fn cluster(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding> {
+    let nodes = match nodes {
+        Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),
+        Err(error) => {
+            let advice = "Start it with `coracle up`, or point KUBECONFIG at one that runs.";
+            return vec![finding(Level::Problem, "cluster", format!("{server}: {error:#}"), advice)];
+        }
+    };
+    let troubles = nodes.iter().flat_map(|node| {
+        let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.filter(|it| (it["type"] == "Ready") != (it["status"] == "True")).map(|condition| {
+            let [type_, status, message] = ["type", "status", "message"].map(|key| text(condition, key));
+            let name = meta::name(node);
+            let advice = format!("See `kubectl describe node {name}`, and run this there.");
+            finding(Level::Problem, "cluster", format!("node {name} has {type_}={status}: {message}"), advice)
+        })
+    });
+    or_ok(troubles, ok("cluster", format!("{server} answers; nodes that are Ready: {}", nodes.len())))
+}
+
+fn finding(level: Level, subject: &'static str, text: String, advice: impl Into<String>) -> Finding {
+    Finding { level, subject, text, advice: advice.into() }
+}
+
+fn ok(subject: &'static str, text: impl Into<String>) -> Finding {
+    finding(Level::Ok, subject, text.into(), "")
+}
+
+fn or_ok(findings: impl Iterator<Item = Finding>, ok: Finding) -> Vec<Finding> {
+    let findings: Vec<_> = findings.collect();
+    if findings.is_empty() { vec![ok] } else { findings }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_trouble_has_its_level_and_its_advice() {
+        let at = |second: i64| Timestamp::from_second(EARLIEST_TIME_S + second).unwrap();
+        let space = |free_bytes, free_inodes, inodes| {
+            disk("/d".as_ref(), Ok(Disk { free_bytes, bytes: 100, free_inodes, inodes }))
+        };
+        let certificate = |now| {
+            certificates(&[Certificate { path: "a.crt".into(), begins: at(100), ends: at(200) }], at(now))
+                .remove(0)
+        };
+        let low_ports = |port| if port < 1024 { Err(ErrorKind::PermissionDenied) } else { Ok(()) };
+        let gateway = PortUse::Gateway { fallback: 8080 };
+        let proxies = |no: &str| Matcher::builder().https("http://proxy.test").no(no).build();
+        let node = |type_, status| {
+            let conditions = json!([{"type": type_, "status": status}]);
+            let list = json!({"items": [{"metadata": {"name": "n"}, "status": {"conditions": conditions}}]});
+            cluster("s", Ok(list)).remove(0)
+        };
+        let table = [
+            (port(6443, PortUse::ApiServer, &|_| Err(ErrorKind::AddrInUse)), Level::Problem, "--port"),
+            (port(80, gateway, &low_ports), Level::Ok, "setcap"),
+            (port(80, gateway, &|_| Err(ErrorKind::PermissionDenied)), Level::Warning, "setcap"),
+            (space(50, 0, 0), Level::Ok, ""),
+            (space(10, 50, 100), Level::Warning, "--image-gc-high-threshold"),
+            (space(50, 1, 100), Level::Problem, "--eviction-hard"),
+            (limits(&Limits::default()).remove(0), Level::Ok, ""),
+            (
+                limits(&Limits { files: Some(1024), ..Limits::default() }).remove(0),
+                Level::Warning,
+                "ulimit -Hn",
+            ),
+            (proxy("https://192.0.2.1:6443", &proxies("")), Level::Warning, "Add 192.0.2.1 to NO_PROXY"),
+            (proxy("https://192.0.2.1:6443", &proxies("192.0.2.0/24")), Level::Ok, ""),
+            (clock(Timestamp::UNIX_EPOCH, None), Level::Problem, "timedatectl"),
+            (clock(at(0), Some(at(31))), Level::Problem, "timedatectl"),
+            (clock(at(1), Some(at(0))), Level::Ok, ""),
+            (certificate(99), Level::Problem, "timedatectl"),
+            (certificate(180), Level::Ok, ""),
+            (certificate(195), Level::Warning, "certs rotate"),
+            (certificate(201), Level::Problem, "token"),
+            (node("Ready", "True"), Level::Ok, ""),
+            (node("Ready", "Unknown"), Level::Problem, "describe node n"),
+            (node("DiskPressure", "True"), Level::Problem, "describe node n"),
+        ];
+        for (finding, level, advice) in table {
+            assert_eq!(finding.level, level, "{finding:?}");
+            assert!(finding.advice.contains(advice), "{finding:?}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! `coracle doctor`: what would keep a cluster from working on this machine, and what to do about it. It changes
+//! nothing. This module gathers facts; `findings` judges them.
+
+mod findings;
+
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_api::meta::text;
+use hyper_util::client::proxy::matcher::Matcher;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use rustix::fs::{Access, FlockOperation, access, flock, statvfs};
+use rustix::process::{Resource, getrlimit};
+use serde_json::Value;
+
+use self::findings::{Disk, Finding, Level, Limits, PortUse};
+use super::certs::certificates;
+use crate::cli::DoctorArgs;
+
+/// For the cluster's answers together.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
+    let (dir, now) = (&arguments.cluster.dir.data_dir, Timestamp::now());
+    let is_running = is_locked(dir);
+    let mut all = Vec::new();
+    if !is_running {
+        let bind = |port| TcpListener::bind(SocketAddr::new(arguments.bind_address, port)).map(drop);
+        let ports = [
+            (arguments.port, PortUse::ApiServer),
+            (2380, PortUse::Peers),
+            (80, PortUse::Gateway { fallback: 8080 }),
+            (443, PortUse::Gateway { fallback: 8443 }),
+        ];
+        all.extend(ports.map(|(port, purpose)| {
+            findings::port(port, purpose, &|port| bind(port).map_err(|it| it.kind()))
+        }));
+    }
+    all.push(findings::disk(dir, disk(dir)));
+    all.extend(findings::limits(&limits()));
+    let kubeconfig = arguments.cluster.kubeconfig_path();
+    let server = crate::images::of_kubeconfig(&kubeconfig).map(|(registry, _)| registry.url);
+    let server = server
+        .unwrap_or_else(|_| format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port)));
+    all.push(findings::proxy(&server, &Matcher::from_env()));
+    match dir.exists().then(|| certificates(dir)) {
+        Some(Ok(found)) => all.extend(findings::certificates(&found, now)),
+        Some(Err(error)) => all.push(findings::unreadable_certificates(&error)),
+        None => {}
+    }
+    let mut server_time = None;
+    if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.is_some() {
+        let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, nodes(&kubeconfig, &mut server_time)).await;
+        all.extend(findings::cluster(&server, nodes.context("no answer").flatten()));
+    }
+    all.push(findings::clock(Timestamp::now(), server_time));
+    report(&all)
+}
+
+fn report(all: &[Finding]) -> Result<()> {
+    for Finding { level, subject, text, advice } in all {
+        println!("{:<8} {subject:<13} {text}", format!("{level:?}").to_lowercase());
+        if !advice.is_empty() {
+            println!("{:<22} {advice}", "");
+        }
+    }
+    let problems = all.iter().filter(|finding| finding.level == Level::Problem).count();
+    ensure!(problems == 0, "problems found: {problems}");
+    Ok(())
+}
+
+/// Whether a process runs on a data directory.
+fn is_locked(dir: &Path) -> bool {
+    File::open(dir.join("LOCK"))
+        .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+}
+
+/// Of the directory, or of that in which it would be made.
+fn disk(dir: &Path) -> std::io::Result<Disk> {
+    let dir = std::path::absolute(dir)?;
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(&dir);
+    if !existing.is_dir() {
+        return Err(std::io::ErrorKind::NotADirectory.into());
+    }
+    access(existing, Access::WRITE_OK | Access::EXEC_OK)?;
+    let space = statvfs(existing)?;
+    Ok(Disk {
+        free_bytes: space.f_bavail * space.f_frsize,
+        bytes: space.f_blocks * space.f_frsize,
+        free_inodes: space.f_favail,
+        inodes: space.f_files,
+    })
+}
+
+fn limits() -> Limits {
+    let setting = |name: &str| fs::read_to_string(format!("/proc/sys/vm/{name}")).ok()?.trim().parse().ok();
+    Limits {
+        files: getrlimit(Resource::Nofile).maximum,
+        address_space_bytes: getrlimit(Resource::As).current,
+        memory_maps: setting("max_map_count"),
+        overcommit_mode: setting("overcommit_memory"),
+    }
+}
+
+/// The cluster's Nodes. A refusal tells the server's time too.
+async fn nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
+    let client = coracle_client::remote(kubeconfig, &crate::server::agent("doctor")).await?;
+    let response =
+        client.send(http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?).await?;
+    let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
+    *server_time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+    let status = response.status();
+    let answer: Value = serde_json::from_slice(&response.into_body().collect_bytes().await?)?;
+    ensure!(status.is_success(), "{status}: {}", text(&answer, "message"));
+    Ok(answer)
+}

@@ -1,0 +1,90 @@
+//! `coracle doctor`, `coracle debug dump` and `coracle man`.
+
+use std::fs::read_to_string;
+use std::net::TcpListener;
+use std::path::Path;
+
+use anyhow::ensure;
+use coracle_testkit::eventually;
+
+use crate::{coracle, failure, output, started};
+
+const OBJECTS: &str = "
+apiVersion: v1
+kind: Secret
+metadata: {name: password}
+stringData: {password: hunter2}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: crashing}
+spec:
+  automountServiceAccountToken: false
+  containers: [{name: c, image: coracle.local/samples/toolbox, command: [sh, -c, 'echo last words; exit 1']}]
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1.away.test}
+spec: {group: away.test, version: v1, groupPriorityMinimum: 1, versionPriority: 1, service: {namespace: default, name: away}}
+";
+
+fn doctor(data: &Path, arguments: &[&str]) -> (bool, String) {
+    let output = coracle(data, &["doctor"]).args(arguments).output().unwrap();
+    (output.status.success(), String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn the_doctor_names_a_taken_port_and_a_directory_that_is_none() {
+    let (taken, file) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let port = taken.local_addr().unwrap().port().to_string();
+    let (is_well, report) = doctor(&file.path().join("data"), &["--port", &port]);
+    assert!(!is_well, "{report}");
+    assert!(report.contains(&format!("{port} cannot be opened: address in use")), "{report}");
+    assert!(report.contains("Choose another with --data-dir"), "{report}");
+}
+
+#[tokio::test]
+async fn a_broken_cluster_is_dumped_without_its_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, manifest) = (dir.path().join("data"), dir.path().join("objects.yaml"));
+    std::fs::write(&manifest, OBJECTS).unwrap();
+    let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto", "-o", "json", "-f"]);
+    up.arg(manifest);
+    let _cluster = started(up, "{");
+    let report = doctor(&data, &[]).1;
+    assert!(
+        report.contains("nodes that are Ready: 1") && report.contains("as at the API server"),
+        "{report}"
+    );
+
+    let dump = dir.path().join("dump");
+    let arguments = ["debug", "dump", "--output", dump.to_str().unwrap()];
+    let dumped = eventually("a dump with all that has happened", || async {
+        let _ = std::fs::remove_dir_all(&dump);
+        output(&data, &arguments);
+        for (file, expected) in [
+            ("logs/default/crashing/c.previous.log", "last words"),
+            ("events.txt", "Scheduled Pod default/crashing"),
+            ("objects/core/pods.yaml", "kind: Pod"),
+            ("errors.txt", "/apis/away.test/v1: 503"),
+            ("metrics.txt", "apiserver_request_total"),
+        ] {
+            ensure!(read_to_string(dump.join(file))?.contains(expected), "no {expected} in {file}");
+        }
+        Ok(())
+    });
+    dumped.await.unwrap();
+    let mut grep = std::process::Command::new("grep");
+    assert_eq!(
+        grep.args(["-rq", "-e", "hunter2", "-e", "aHVudGVyMg"]).arg(&dump).status().unwrap().code(),
+        Some(1)
+    );
+    assert!(failure(&data, &arguments).contains("is not empty"));
+}
+
+#[test]
+fn every_command_has_a_man_page() {
+    let dir = tempfile::tempdir().unwrap();
+    output(dir.path(), &["man", dir.path().join("man").to_str().unwrap()]);
+    assert!(read_to_string(dir.path().join("man/coracle-image-push.1")).unwrap().contains("kubeconfig"));
+}
