@@ -21,6 +21,7 @@ markdown_extensions:
 nav:
   - Overview: index.md
   - Install: install.md
+  - When something is wrong: troubleshooting.md
   - Testing:
       - In CI: testing.md
       - With pytest: python.md

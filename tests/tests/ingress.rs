@@ -1,11 +1,13 @@
 //! Ingresses, from the objects to answers through the nodes' gateways. What the proxy does with bytes is tested in its
 //! own crate.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use coracle::controls::{Fault, RequestFault, RequestMatch};
 use coracle_pki::{CertRequest, Pki, Usage};
 use coracle_testkit::{Cluster, eventually};
 use futures::future::try_join_all;
@@ -203,6 +205,36 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
+    let on = |node: &str, replicas| {
+        let placed = format!("      nodeName: {node}\n      containers:");
+        let pinned = application(replicas, 1, "").replace("      containers:", &placed);
+        pinned.replacen("name: hello", &format!("name: {node}"), 1)
+    };
+    let (cluster, nodes) = start(2, &format!("{}---\n{}", on("node-1", 1), on("node-2", 6))).await?;
+    let survivor = nodes
+        .iter()
+        .map(|[http, _]| *http)
+        .find(|http| http.ip() == cluster.node_ip(0))
+        .context("no node-1")?;
+    let burst = async || try_join_all((0..50).map(|_| get(survivor, "/"))).await;
+    // This also fills the pools with connections that are about to break.
+    eventually("answers of all pods", || async {
+        let answers: BTreeSet<_> = burst().await?.into_iter().filter(|answer| answer.0 == 200).collect();
+        ensure!(answers.len() == 7, "{answers:?}");
+        Ok(())
+    })
+    .await?;
+    cluster.controls().inject(Fault::NodeDown("node-2".to_owned())).await?;
+    for _ in 0..5 {
+        let answers = burst().await?;
+        ensure!(answers.iter().all(|answer| answer.0 == 200), "{answers:?}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn network_policies_judge_the_client() -> Result<()> {
     let (cluster, nodes) = start(2, &application(1, 1, "")).await?;
     let all_answer =
@@ -222,6 +254,13 @@ async fn network_policies_judge_the_client() -> Result<()> {
 async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> {
     let annotations = "scale.coracle.dev/idle-time: 2s, scale.coracle.dev/ignored-paths: /healthz";
     let (cluster, nodes) = start(1, &application(1, 1, annotations)).await?;
+    // A budget holds back evictions, not scaling.
+    let budget = "{minAvailable: 1, selector: {matchLabels: {app: hello}}}";
+    cluster
+        .apply(&format!(
+            "apiVersion: policy/v1\nkind: PodDisruptionBudget\nmetadata: {{name: b}}\nspec: {budget}"
+        ))
+        .await?;
     let http = nodes[0][0];
     answers_with(http, 200).await?;
     eventually("zero, although it is probed", || async {
@@ -247,6 +286,21 @@ async fn a_request_for_which_no_pod_comes_is_told_why() -> Result<()> {
             why.contains("no pod became ready in time") && why.contains("node affinity/selector"),
             "{why}"
         );
+        Ok(())
+    })
+    .await?;
+    let matching = RequestMatch { user: Some("system:kube-proxy".to_owned()), ..RequestMatch::default() };
+    let refusal = RequestFault {
+        matching,
+        verbs: vec!["patch".to_owned()],
+        status: Some(500),
+        ..RequestFault::default()
+    };
+    cluster.controls().inject(Fault::Api(refusal)).await?;
+    eventually("the other reason", || async {
+        // Two, so that the load changes and is reported.
+        let whys = try_join_all([(); 2].map(|()| answers_with(nodes[0][0], 503))).await?;
+        ensure!(whys[0].contains("takes no writes"), "{whys:?}");
         Ok(())
     })
     .await?;

@@ -62,6 +62,8 @@ struct Shared {
     active: Mutex<Vec<Gauge>>,
     /// Asks for a report before the window ends.
     urgent: Notify,
+    /// Whether the last report was not written.
+    is_failing: AtomicBool,
 }
 
 struct Counter {
@@ -92,6 +94,12 @@ impl Reporter {
         };
         let task = tokio::spawn(writer.run(Arc::clone(&shared)));
         Self { shared, _task: Arc::new(AbortOnDropHandle::new(task)) }
+    }
+
+    /// Whether the last report was not written. Nothing wakes for this node meanwhile.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.shared.is_failing.load(SeqCst)
     }
 
     /// A new gauge for a Service. The reporter does not hold it while it is idle.
@@ -209,15 +217,16 @@ impl Writer {
 
     async fn report_until_idle(&mut self, shared: &Shared) {
         let mut window_end = Instant::now() + WINDOW;
-        let mut has_failed = false;
         loop {
             let ends_window = Instant::now() >= window_end;
             if ends_window {
                 window_end = Instant::now() + WINDOW;
             }
             let load = shared.sample(ends_window);
-            if let Err(error) = self.write(&encode_load(&load)).await {
-                if !std::mem::replace(&mut has_failed, true) {
+            let written = self.write(&encode_load(&load)).await;
+            let was_failing = shared.is_failing.swap(written.is_err(), SeqCst);
+            if let Err(error) = written {
+                if !was_failing {
                     tracing::warn!(%error, "load cannot be reported: workloads at zero do not wake for this node");
                 }
                 sleep(RETRY_PAUSE).await;

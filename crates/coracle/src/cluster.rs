@@ -100,6 +100,18 @@ impl Default for ClusterConfig {
     }
 }
 
+impl ClusterConfig {
+    /// An ephemeral cluster keeps its images unless told otherwise: the disks of CI are often nearly full, and an image
+    /// that was loaded cannot be pulled again.
+    fn node_settings(&self) -> Settings {
+        let mut settings = self.node.clone();
+        if self.ephemeral && settings.image_gc == Settings::default().image_gc {
+            settings.image_gc.high_percent = 100;
+        }
+        settings
+    }
+}
+
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
@@ -166,7 +178,7 @@ impl Cluster {
             images,
             image_pulls: pulls(dir.path()),
             node_ip: config.node_ip,
-            settings: config.node.clone(),
+            settings: config.node_settings(),
             gateway: config.gateway.clone(),
             dir,
         };

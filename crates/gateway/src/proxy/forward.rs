@@ -213,12 +213,16 @@ impl<'a> Forward<'a> {
             let left =
                 patience.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
             if left.is_zero() {
-                let reason =
-                    endpoints.activation.as_ref().and_then(|activation| activation.reason.as_deref());
-                return Err(unavailable(format!(
-                    "no pod became ready in time: {}",
-                    reason.unwrap_or("none is known to have failed")
-                )));
+                // The cause is in the log. It may name files and hosts, which are no visitor's business.
+                let unreported = self
+                    .connection
+                    .shared
+                    .reporter
+                    .is_failing()
+                    .then_some("the API server takes no writes from this node");
+                let known = endpoints.activation.as_ref().and_then(|activation| activation.reason.as_deref());
+                let reason = unreported.or(known).unwrap_or("none is known to have failed");
+                return Err(unavailable(format!("no pod became ready in time: {reason}")));
             }
             if place.is_none() {
                 place = Some(
