@@ -116,8 +116,9 @@ def test_the_command_does_not_run_without_its_cluster(scratch, flags, message):
 def test_a_workload_that_never_comes_up_fails_the_job(scratch):
     need("kubectl")
     flags = ["--agents", "0", "--timeout", "1", "--manifest", ROOT / "wasm-samples/hello.yaml"]
+    Path("coracle-dump/earlier").mkdir(parents=True)
     assert "timed out" in run(SCRIPT, "run", *flags, "--", "touch", "ran", env={"CORACLE_BIN": CORACLE}, status=1)
-    assert not Path("ran").exists() and Path("coracle-dump/coracle.log").exists()
+    assert not Path("ran").exists() and len(list(Path().glob("coracle-dump/*/events.txt"))) == 1
 
 
 def test_the_cluster_ends_when_the_script_is_killed(scratch):
