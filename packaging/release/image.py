@@ -20,7 +20,7 @@ ALIASES = ("k3s", "ctr", "cat")
 # No user is set. Any will do, but only root can read the manifests that Testcontainers for Go copies in with mode 0.
 CONFIG = {
     "entrypoint": ["/bin/coracle"],
-    "cmd": ["up", "--bind-address", "0.0.0.0"],
+    "cmd": ["up", "--bind-address=0.0.0.0", "--gateway-bind-address=0.0.0.0"],
     # The folder is the user's own, which the volume is not.
     "env": ["PATH=/bin", "CORACLE_DATA_DIR=/var/lib/coracle/data"],
     "exposedports": ["6443/tcp"],
