@@ -22,9 +22,12 @@ nav:
   - Overview: index.md
   - Install: install.md
   - When something is wrong: troubleshooting.md
+  - Troubleshooting: troubleshooting.md
   - Testing:
       - In CI: testing.md
       - With pytest: python.md
+      - Fake nodes: fake-nodes.md
+      - Faults, clock, snapshots: test-controls.md
       - Fake nodes: fake-nodes.md
       - Faults, clock, snapshots: test-controls.md
   - Applications:

@@ -29,3 +29,8 @@ fn pytest(path: &str) {
 fn the_python_library_and_its_fixtures() {
     pytest("sdk/python/tests");
 }
+
+#[test]
+fn packages_ci_scripts_and_the_site() {
+    pytest("packaging/tests");
+}
