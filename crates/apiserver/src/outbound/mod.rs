@@ -131,7 +131,10 @@ impl ServerLocation {
 pub(crate) fn webhook(client_config: &Value) -> Result<(Server, String), AddressError> {
     let ca_pem = STANDARD.decode(text(client_config, "caBundle")).map_err(AddressError::CaBundle)?;
     let Some(service) = client_config.get("service").filter(|service| !service.is_null()) else {
-        return Server::at(text(client_config, "url"), ca_pem);
+        let (server, path) = Server::at(text(client_config, "url"), ca_pem)?;
+        // client-go drops empty segments, and envtest relies on it: its URLs are `https://host//path`.
+        let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
+        return Ok((server, format!("/{}", segments.join("/"))));
     };
     let port = service.get("port").and_then(Value::as_u64).unwrap_or(443);
     let own = |key: &str| text(service, key).to_owned();
@@ -340,5 +343,14 @@ mod tests {
         assert_eq!((server.place, path.as_str()), (ServerLocation::Host("127.0.0.1".into(), 8443), "/a?b=c"));
         assert!(webhook(&json!({"url": "https://"})).is_err());
         assert!(webhook(&json!({"caBundle": "?"})).is_err());
+    }
+
+    #[test]
+    fn empty_segments_of_a_url_are_dropped() {
+        for (url, expected) in
+            [("https://a//mutate-pod", "/mutate-pod"), ("https://a/b//c/", "/b/c"), ("https://a", "/")]
+        {
+            assert_eq!(webhook(&serde_json::json!({ "url": url })).unwrap().1, expected);
+        }
     }
 }

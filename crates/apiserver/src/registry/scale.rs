@@ -72,7 +72,6 @@ impl ObjectUpdate for SetScale<'_> {
             Request::Apply(statement, _) => {
                 let stated = &statement.value;
                 managed::check_statement(stated, self.schema, &gvk())?;
-                bodies::check_name(stated, self.name)?;
                 let mut scale = patch::merge(&scale_of(self.row, stored), stated)?;
                 decode::merged(&mut scale, self.schema).map_err(|why| managed::unfit(&scale, &why))?;
                 statement.check_strictly()?;
