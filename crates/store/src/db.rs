@@ -29,6 +29,8 @@ const RANGES_MAX: usize = 4_096;
 pub(crate) enum Source {
     /// A file, created with mode 0600 if it is not there.
     File(PathBuf),
+    /// Such a file, whose writes are left to the system to sync.
+    Unsynced(PathBuf),
     /// Somebody else's storage.
     Backend(Box<dyn StorageBackend>),
 }
@@ -42,22 +44,24 @@ impl Source {
     /// Opens it, or makes it; in that case, what is left to do when the database is whole.
     pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<Made>)> {
         let mut made = None;
+        let syncs = !matches!(self, Self::Unsynced(_));
         let storage: Arc<dyn StorageBackend> = match self {
             Self::Backend(backend) => {
                 forget_unfinished(&*backend)?;
                 Arc::from(backend)
             }
-            Self::File(path) => {
+            Self::File(path) | Self::Unsynced(path) => {
                 let mut options = OpenOptions::new();
                 options.read(true).write(true);
-                Arc::new(FileStorage(match options.open(&path) {
+                let file = match options.open(&path) {
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {
                         let new = Made { unfinished: path.with_extension("new"), path };
                         options.create(true).truncate(true).mode(0o600);
                         made.insert(new).open(&options)?
                     }
                     opened => opened?,
-                }))
+                };
+                Arc::new(FileStorage { file, syncs })
             }
         };
         Ok((SharedBackend { storage, unsynced: Arc::default(), patience: Arc::default() }, made))
@@ -97,27 +101,30 @@ fn forget_unfinished(storage: &dyn StorageBackend) -> io::Result<()> {
 
 /// A file. Whoever opens it holds the lock of its directory.
 #[derive(Debug)]
-struct FileStorage(File);
+struct FileStorage {
+    file: File,
+    syncs: bool,
+}
 
 impl StorageBackend for FileStorage {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(out, offset)
+        self.file.read_exact_at(out, offset)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        if self.syncs { self.file.sync_data() } else { Ok(()) }
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(data, offset)
+        self.file.write_all_at(data, offset)
     }
 }
 
@@ -266,7 +273,7 @@ impl Db {
     /// the space that it does not use.
     pub(crate) fn open(source: Source, cache_bytes: usize, compact_beyond: u64) -> Result<Self, Fault> {
         let path = match &source {
-            Source::File(path) => Some(Arc::from(path.as_path())),
+            Source::File(path) | Source::Unsynced(path) => Some(Arc::from(path.as_path())),
             Source::Backend(_) => None,
         };
         let (backend, made) = source.open().map_err(redb::StorageError::Io)?;

@@ -24,6 +24,9 @@ pub const ELECTION_TIMEOUT_DEFAULT: (Duration, Duration) =
 pub enum Storage {
     /// Files in a directory, which is made with mode 0700.
     Dir(PathBuf),
+    /// The same files without fsync, for tests: what was acknowledged survives the process, but not a crash of the
+    /// machine.
+    Unsynced(PathBuf),
     /// Memory, without fsync and without anything to find again.
     Memory,
     /// Storage of the caller's, which takes the place of the two files. Every commit of the

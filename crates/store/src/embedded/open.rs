@@ -77,7 +77,7 @@ impl Embedded {
             quota_bytes: config.quota_bytes,
         };
         let dir = match &config.storage {
-            Storage::Dir(dir) => Some(dir.clone()),
+            Storage::Dir(dir) | Storage::Unsynced(dir) => Some(dir.clone()),
             Storage::Memory | Storage::Backends { .. } => None,
         };
         let trouble = Trouble::default();
@@ -345,6 +345,9 @@ async fn files(
 ) -> Result<Files, OpenError> {
     let (log, state) = match storage {
         Storage::Dir(dir) => (Source::File(dir.join(LOG_FILE)), Source::File(dir.join(STATE_FILE))),
+        Storage::Unsynced(dir) => {
+            (Source::Unsynced(dir.join(LOG_FILE)), Source::Unsynced(dir.join(STATE_FILE)))
+        }
         Storage::Memory => (Source::memory(), Source::memory()),
         Storage::Backends { log, state } => (Source::Backend(log), Source::Backend(state)),
     };

@@ -12,6 +12,7 @@ mod authority;
 mod calls;
 mod cluster;
 pub mod convert;
+mod health;
 mod kv;
 mod lease;
 mod maintenance;

@@ -1,5 +1,5 @@
 //! The listener: accepts connections, checks that they may be here, and serves etcd's
-//! services, gRPC health and reflection on them.
+//! services, gRPC health and reflection on them; without TLS also `GET /health`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -22,6 +22,7 @@ use super::{
     authority::SameAuthority,
     calls::Calls,
     cluster::ClusterService,
+    health,
     kv::KvService,
     lease::LeaseService,
     maintenance::MaintenanceService,
@@ -148,7 +149,7 @@ impl Server {
         // Whoever is left when this returns is cut off.
         let cut = CancellationToken::new();
         let _cut = cut.clone().drop_guard();
-        let accept = accept(listener, tls, calls, &connections, &shutdown, &cut);
+        let accept = accept(listener, tls, (calls, &node), &connections, &shutdown, &cut);
         shutdown.run_until_cancelled(accept).await;
         // Watches and other streams have no end of their own.
         node.stopping.cancel();
@@ -201,7 +202,7 @@ async fn calls(node: &EtcdMember) -> Result<Calls, ServeError> {
 async fn accept(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    calls: Calls,
+    (calls, node): (Calls, &EtcdMember),
     connections: &TaskTracker,
     shutdown: &CancellationToken,
     cut: &CancellationToken,
@@ -221,11 +222,14 @@ async fn accept(
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "no TCP_NODELAY");
         }
-        let (tls, calls, shutdown) = (tls.clone(), calls.clone(), shutdown.clone());
+        let (tls, calls, node, shutdown) = (tls.clone(), calls.clone(), node.clone(), shutdown.clone());
         connections.spawn(cut.clone().run_until_cancelled_owned(async move {
             match shutdown.run_until_cancelled(welcome(stream, tls)).await.flatten() {
                 Some(Io::Plain(stream)) => converse(stream, calls, shutdown).await,
                 Some(Io::Tls(stream)) => converse(stream, calls, shutdown).await,
+                Some(Io::Http1(stream)) => {
+                    _ = shutdown.run_until_cancelled(health::serve(stream, node)).await
+                }
                 None => {}
             }
             drop(permit);
@@ -262,7 +266,12 @@ async fn converse(
 }
 
 async fn welcome(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
-    let Some(tls) = tls else { return Some(Io::Plain(stream)) };
+    let Some(tls) = tls else {
+        // HTTP/2 begins with `PRI`, a probe with `GET`.
+        let mut first = [0];
+        stream.peek(&mut first).await.ok()?;
+        return Some(if first == *b"G" { Io::Http1(stream) } else { Io::Plain(stream) });
+    };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) if stream.get_ref().1.peer_certificates().is_none() => {
             tracing::warn!("a client of the etcd API has no certificate");
@@ -280,5 +289,6 @@ async fn welcome(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
 /// A connection that may be here.
 enum Io {
     Plain(TcpStream),
+    Http1(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }

@@ -138,7 +138,7 @@ fn next(id: Option<&LogId>) -> u64 {
 impl Log {
     /// Opens the log. It is written by a thread of its own, unless `inline`.
     pub(crate) fn open(source: Source, inline: bool, trouble: Trouble) -> Result<Self, Fault> {
-        if let Source::File(path) = &source {
+        if let Source::File(path) | Source::Unsynced(path) = &source {
             legacy::import(&path.with_file_name(LOG_FILE_FORMAT_1), path)?;
         }
         let wal = Wal::open(source)?;

@@ -241,7 +241,7 @@ pub(super) fn io_fault(e: std::io::Error) -> Fault {
 impl Wal {
     /// Opens the log, or makes it. What a crash left of a commit is forgotten.
     pub(super) fn open(source: Source) -> Result<Self, Fault> {
-        let is_file = matches!(source, Source::File(_));
+        let is_file = matches!(source, Source::File(_) | Source::Unsynced(_));
         let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_ELSEWHERE };
         let (backend, made) = source.open().map_err(io_fault)?;
         let mut wal = match backend.len().map_err(io_fault)? {
