@@ -13,11 +13,11 @@ use ring::rand::SystemRandom;
 use ring::signature as algorithms;
 use ring::signature::{EcdsaKeyPair, RsaKeyPair, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::FromDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey as Parsed;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
@@ -95,14 +95,19 @@ fn pkcs8_of_rsa(pkcs1: &[u8]) -> Vec<u8> {
 }
 
 impl PublicKey {
-    /// Reads every key of a PEM text, public or private.
+    /// Reads every key of a PEM text: public, in a certificate, or private.
     pub(crate) fn all_of_pem(pem: &str) -> Result<Vec<Self>, Error> {
         install();
         let public: Vec<_> = SubjectPublicKeyInfoDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
-        if public.is_empty() {
-            return Ok(vec![PrivateKey::from_pem(pem)?.public]);
+        let mut keys = public.iter().map(|der| Self::from_spki(der)).collect::<Result<Vec<_>, _>>()?;
+        for der in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
+            let (_, certificate) = X509Certificate::from_der(&der).map_err(unusable)?;
+            keys.push(Self::from_spki(certificate.public_key().raw)?);
         }
-        public.iter().map(|der| Self::from_spki(der)).collect()
+        if keys.is_empty() {
+            keys.push(PrivateKey::from_pem(pem)?.public);
+        }
+        Ok(keys)
     }
 
     fn from_spki(der: &[u8]) -> Result<Self, Error> {

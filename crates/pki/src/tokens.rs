@@ -462,6 +462,14 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_stands_for_its_key() {
+        let (certificate, key) = crate::Pki::load_or_create(None).unwrap().keys().ca;
+        let (token, claims) = Signer::new(&key, "https://k").unwrap().issue(spec(), NOW).unwrap();
+        let verifier = Verifier::new([certificate.as_str()], "https://k").unwrap();
+        assert_eq!(verifier.verify(&token, &["api"], NOW).unwrap(), claims);
+    }
+
+    #[test]
     fn tokens_of_others_are_judged_by_their_published_keys() {
         let issuer = Signer::new(RSA, "https://id").unwrap();
         let keys = Verifier::new([RSA], "https://id").unwrap().key_set();
