@@ -35,6 +35,7 @@ mod podgc;
 mod replicaset;
 mod replicationcontroller;
 mod scaletozero;
+mod selection;
 mod selectors;
 mod serviceaccount;
 mod serviceaccounttoken;
@@ -66,6 +67,7 @@ pub use certificates::Signer;
 pub use coracle_plan::controllers::certificates::Signing;
 pub use issuer::AcmeConfig;
 pub use nodelifecycle::LastHeard;
+pub use selection::{Selection, UnknownController};
 pub use serviceaccounttoken::TokenSigner;
 
 /// What the controllers need to know about the cluster.
@@ -142,13 +144,14 @@ pub struct Service {
     client: kube::Client,
     informers: Informers,
     handle: Handle,
+    selection: Selection,
 }
 
 impl Service {
     /// Nothing is watched before [`Self::run`], which waits for leadership elsewhere.
     #[must_use]
     pub fn new(config: Config, client: kube::Client, informers: Informers) -> Self {
-        Service { config, client, informers, handle: Handle::default() }
+        Service { config, client, informers, handle: Handle::default(), selection: Selection::all() }
     }
 
     /// Shows what the controllers do in `handle`.
@@ -157,7 +160,13 @@ impl Service {
         Service { handle, ..self }
     }
 
-    /// Runs every controller until shutdown.
+    /// Runs only the controllers of `selection`.
+    #[must_use]
+    pub fn only(self, selection: Selection) -> Self {
+        Service { selection, ..self }
+    }
+
+    /// Runs the controllers until shutdown.
     ///
     /// # Errors
     /// If the configuration contradicts itself, or a controller panicked.
@@ -178,7 +187,13 @@ impl Service {
         self.handle.metrics.lock().clear();
         *self.handle.zones.lock() = Zones::default();
         let zones = Arc::clone(&self.handle.zones);
-        let mut group = Group { tasks: JoinSet::new(), stop, handle: self.handle, clock: clock.clone() };
+        let mut group = Group {
+            tasks: JoinSet::new(),
+            stop,
+            handle: self.handle,
+            clock: clock.clone(),
+            selection: self.selection,
+        };
         let (client, informers) = (&self.client, &self.informers);
         group.start(namespace::driver(client, informers));
         let issuers = issuer::run(
@@ -219,9 +234,17 @@ impl Service {
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.start(ingress::class_driver(client, informers));
-        let wanted = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
-        group.start_with_first_route(client.clone(), informers.clone(), wanted);
-        group.tasks.spawn(garbagecollector::run(self.client.clone(), informers.get(), group.stop.clone()));
+        if group.selection.has(selection::GATEWAY) {
+            let wanted = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
+            group.start_with_first_route(client.clone(), informers.clone(), wanted);
+        }
+        if group.selection.has(selection::GARBAGE_COLLECTOR) {
+            group.tasks.spawn(garbagecollector::run(
+                self.client.clone(),
+                informers.get(),
+                group.stop.clone(),
+            ));
+        }
         group.join().await
     }
 }
@@ -231,10 +254,14 @@ struct Group {
     stop: CancellationToken,
     handle: Handle,
     clock: Clock,
+    selection: Selection,
 }
 
 impl Group {
     fn start<C: Controller>(&mut self, driver: Driver<C>) {
+        if self.selection.excludes(driver.name()) {
+            return;
+        }
         self.handle.metrics.lock().push((driver.name(), driver.metrics()));
         self.tasks.spawn(driver.clock(self.clock.clone()).run(self.stop.clone()));
     }
@@ -261,7 +288,7 @@ impl Group {
         mut wanted: WantedCertificates,
     ) {
         let (stop, handle, clock) = (self.stop.clone(), self.handle.clone(), self.clock.clone());
-        let mut group = Group { tasks: JoinSet::new(), stop, handle, clock };
+        let mut group = Group { tasks: JoinSet::new(), stop, handle, clock, selection: Selection::all() };
         self.tasks.spawn(async move {
             let mut ingresses = informers.get::<Ingress>().subscribe();
             let is_gateways =
@@ -293,6 +320,9 @@ impl Group {
     }
 
     async fn join(mut self) -> Result<(), Error> {
+        if self.tasks.is_empty() {
+            self.stop.cancelled().await;
+        }
         let mut outcome = Ok(());
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(error) = ended {

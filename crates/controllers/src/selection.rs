@@ -1,0 +1,161 @@
+//! Which controllers run, in the syntax of kube-controller-manager's `--controllers`: `*` is all, `name` adds one,
+//! `-name` takes one away.
+//!
+//! Dashes and the word `controller` do not count in a name, so that Kubernetes' old and new names both fit:
+//! `garbagecollector` is `garbage-collector-controller`.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+/// The garbage collector, which has no driver to tell its name.
+pub(crate) const GARBAGE_COLLECTOR: &str = "garbage-collector";
+/// Stands for the controllers of Ingresses, the Gateway API and their certificates, which start each other.
+pub(crate) const GATEWAY: &str = "gateway";
+
+/// Every controller that can be selected.
+const NAMES: [&str; 31] = [
+    "certificate",
+    "clusterrole-aggregation",
+    "cronjob",
+    "daemonset",
+    "deployment",
+    "disruption",
+    "endpointslice",
+    "endpointslicemirroring",
+    "ephemeral-volume",
+    "flowschema",
+    GARBAGE_COLLECTOR,
+    GATEWAY,
+    "horizontal-pod-autoscaler",
+    "ingress-class",
+    "job",
+    "local-path",
+    "metrics-api",
+    "namespace",
+    "node-ipam",
+    "node-lifecycle",
+    "persistentvolume",
+    "pod-garbage-collector",
+    "replicaset",
+    "replicationcontroller",
+    "scale-to-zero",
+    "service-lb",
+    "serviceaccount",
+    "serviceaccount-token",
+    "statefulset",
+    "validatingadmissionpolicy-status",
+    "volume-protection",
+];
+
+/// A set of controllers; by default the empty one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Selection(BTreeSet<String>);
+
+/// A list names a controller that does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no controller {0:?}; there are {names}", names = NAMES.join(", "))]
+pub struct UnknownController(String);
+
+impl Selection {
+    /// Every controller.
+    #[must_use]
+    pub fn all() -> Self {
+        Self(NAMES.into_iter().map(key).collect())
+    }
+
+    /// Whether none is selected.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the controller of this name is selected.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains(&key(name))
+    }
+
+    /// Whether a controller is left out. One that [`NAMES`] lacks cannot be, and the test below notices it.
+    pub(crate) fn excludes(&self, name: &str) -> bool {
+        !self.has(name) && NAMES.into_iter().any(|known| key(known) == key(name))
+    }
+}
+
+impl FromStr for Selection {
+    type Err = UnknownController;
+
+    fn from_str(list: &str) -> Result<Self, UnknownController> {
+        let (all, mut added, mut removed) = (Self::all(), BTreeSet::new(), BTreeSet::new());
+        for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+            if item == "*" {
+                added.extend(all.0.iter().cloned());
+                continue;
+            }
+            let (set, name) = match item.strip_prefix('-') {
+                Some(name) => (&mut removed, name),
+                None => (&mut added, item),
+            };
+            if !all.has(name) {
+                return Err(UnknownController(name.to_owned()));
+            }
+            set.insert(key(name));
+        }
+        Ok(Self(&added - &removed))
+    }
+}
+
+fn key(name: &str) -> String {
+    name.replace('-', "").trim_end_matches("controller").to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use coracle_client::Informers;
+    use coracle_fake_api::FakeApi;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::{Config, Handle, Service};
+
+    #[test]
+    fn lists_are_those_of_kube_controller_manager() {
+        let parse = |list: &str| list.parse::<Selection>().unwrap();
+        assert!(parse("").is_empty() && parse("-job").is_empty());
+        assert_eq!(parse("*"), Selection::all());
+        assert_eq!(
+            parse("garbagecollector, namespace"),
+            parse("namespace-controller,garbage-collector-controller")
+        );
+        assert!(parse("replicationcontroller-controller").has("replication-controller"));
+        assert!(!parse("-job,*").has("job") && parse("-job,*").has("cronjob"));
+        assert!("jobs".parse::<Selection>().unwrap_err().to_string().contains("cronjob, daemonset"));
+    }
+
+    #[tokio::test]
+    async fn every_name_starts_its_controller() {
+        let (client, stop) = (FakeApi::default().client("controller"), CancellationToken::new());
+        let _stop = stop.clone().drop_guard();
+        let config = Config {
+            cluster_cidr: "10.128.0.0/9".parse().unwrap(),
+            node_mask: 18,
+            load_balancer_range: None,
+            root_ca_pem: String::new(),
+            signer: None,
+            token_signer: Some(Arc::new(|_, _| Ok(String::new()))),
+            acme: None,
+            clock: Default::default(),
+            last_heard: None,
+        };
+        let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
+        for name in NAMES.into_iter().filter(|name| ![GARBAGE_COLLECTOR, GATEWAY].contains(name)) {
+            let handle = Handle::default();
+            let running =
+                service.clone().only(name.parse().unwrap()).shown_in(handle.clone()).run(stop.clone());
+            assert!(futures::FutureExt::now_or_never(running).is_none());
+            let started: Vec<String> = handle.metrics.lock().iter().map(|(name, _)| key(name)).collect();
+            assert_eq!(started, [key(name)]);
+        }
+    }
+}
