@@ -26,6 +26,8 @@ nav:
   - Testing:
       - In CI: testing.md
       - With pytest: python.md
+      - With envtest: envtest.md
+      - With Testcontainers: testcontainers.md
       - Fake nodes: fake-nodes.md
       - Faults, clock, snapshots: test-controls.md
       - Fake nodes: fake-nodes.md

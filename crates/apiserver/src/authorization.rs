@@ -46,12 +46,23 @@ pub(crate) struct Authorizer {
     relations: Option<NodeRelations>,
     /// Asked last, if there is one.
     reviewer: Option<Arc<WebhookAuthorizer>>,
+    /// What no role grants is allowed, too.
+    always_allow: bool,
 }
 
 impl Authorizer {
     /// One that knows no roles yet.
-    pub(crate) fn new(relations: NodeRelations, reviewer: Option<WebhookAuthorizer>) -> Self {
-        Self { index: Arc::default(), relations: Some(relations), reviewer: reviewer.map(Arc::new) }
+    pub(crate) fn new(
+        relations: NodeRelations,
+        reviewer: Option<WebhookAuthorizer>,
+        always_allow: bool,
+    ) -> Self {
+        Self {
+            index: Arc::default(),
+            relations: Some(relations),
+            reviewer: reviewer.map(Arc::new),
+            always_allow,
+        }
     }
 
     /// An authorizer over a given index, without a feed.
@@ -156,6 +167,9 @@ impl Authorizer {
     /// What is said of something that no role grants: it may be a node's own. Roles that are granted and do not
     /// exist are told with a refusal.
     fn explain_ungranted(&self, index: &Index, what: &Attributes<'_>, selection: Selection<'_>) -> Opinion {
+        if self.always_allow {
+            return Opinion { is_allowed: true, reason: String::new() };
+        }
         let mut opinion = self.explain_own(index, what, selection);
         if opinion.is_allowed {
             return opinion;

@@ -27,6 +27,7 @@ use crate::images::{open_ephemeral_images, open_images, puller, pulls};
 use crate::joining::NodeIdentity;
 use crate::masters::{Invitation, Masters, PeerAddress, Record};
 use crate::nodes::{RealNode, Switch, Switches, run_fake, run_real};
+use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 use crate::server::{Server, ServerConfig, agent};
@@ -70,6 +71,8 @@ pub struct ClusterConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// Where certificates for routes come from.
     pub acme: AcmeArgs,
+    /// Where its masters differ from those of `coracle up`.
+    pub overrides: Overrides,
     /// What pods may do on its nodes.
     pub node: Settings,
     /// How their gateways serve.
@@ -94,6 +97,7 @@ impl Default for ClusterConfig {
             registry: RegistryArgs::default(),
             load_balancer_range: None,
             acme: AcmeArgs::default(),
+            overrides: Overrides::default(),
             node: Settings::default(),
             gateway: coracle_gateway::Settings::default(),
         }
@@ -286,7 +290,7 @@ impl Cluster {
         if config.fake_nodes > 0 {
             self.start_fake_nodes(config).await?;
         }
-        if config.agents == 0 {
+        if config.agents == 0 && config.overrides.controllers.has("serviceaccount") {
             // A real node is Ready by a controller's work; without one nothing says yet that they run.
             let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
             let furnished =
@@ -399,6 +403,7 @@ async fn start_servers(
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
         test_tools: tools.clone(),
+        overrides: config.overrides.clone(),
         // A port is one master's; the API server's own serves images everywhere.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),

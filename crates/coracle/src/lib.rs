@@ -22,6 +22,7 @@ pub mod loopback;
 pub mod manifest;
 pub mod masters;
 mod nodes;
+pub mod overrides;
 mod policies;
 pub mod progress;
 mod registry;

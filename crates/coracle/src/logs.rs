@@ -47,7 +47,7 @@ fn has_colours(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }
 
-const OWN_CRATES: [&str; 13] = [
+const OWN_CRATES: [&str; 12] = [
     "coracle_apiserver",
     "coracle_client",
     "coracle_controllers",
@@ -60,7 +60,6 @@ const OWN_CRATES: [&str; 13] = [
     "coracle_runtime",
     "coracle_scheduler",
     "coracle_store",
-    "coracle_testkit",
 ];
 
 #[cfg(test)]

@@ -16,10 +16,13 @@ fn main() -> ExitCode {
     if let Some(code) = coracle_runtime::compile_if_child() {
         return code;
     }
-    let cli = Cli::parse();
-    logs::init(cli.verbose, cli.log_format);
     coracle_pki::tls::install();
-    match commands::run(cli.command) {
+    let outcome = commands::drop_in::run(&std::env::args_os().collect::<Vec<_>>()).unwrap_or_else(|| {
+        let cli = Cli::parse();
+        logs::init(cli.verbose, cli.log_format);
+        commands::run(cli.command)
+    });
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Nobody is left to tell if stderr is closed.

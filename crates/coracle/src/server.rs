@@ -4,6 +4,7 @@
 //! so that nothing writes to what is gone; the store is flushed last.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
 use crate::masters::{Admission, Masters, Membership, claim_fabric_ip};
+use crate::overrides::Overrides;
 use crate::policies::Policies;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
@@ -34,6 +36,8 @@ use crate::tasks::Tasks;
 
 /// Where cluster IPs come from.
 pub(crate) const SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 16);
+/// Where node ports come from.
+pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 /// Where pod addresses come from.
 const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
 /// Size of a node's share of it: 16,382 addresses.
@@ -74,6 +78,8 @@ pub struct ServerConfig {
     pub acme: AcmeArgs,
     /// What tests control; only an ephemeral cluster has it.
     pub test_tools: Option<TestTools>,
+    /// Where it differs from Coracle's own choices.
+    pub overrides: Overrides,
 }
 
 impl ServerConfig {
@@ -210,7 +216,7 @@ impl Server {
             tasks,
             stop,
         };
-        if config.controllers {
+        if config.controllers && !config.overrides.controllers.is_empty() {
             server.start_controllers(&own_identity(persistent)?, token_signer, &config, acme, controllers);
         }
         Ok(server)
@@ -233,6 +239,12 @@ impl Server {
     #[must_use]
     pub fn informers(&self) -> &Informers {
         &self.informers
+    }
+
+    /// The API server.
+    #[must_use]
+    pub fn api(&self) -> &coracle_apiserver::Handle {
+        &self.api
     }
 
     /// The cluster's authority.
@@ -310,7 +322,7 @@ impl Server {
         acme: Option<coracle_controllers::AcmeConfig>,
         shown_in: coracle_controllers::Handle,
     ) {
-        let informers = self.informers.clone();
+        let (informers, overrides) = (self.informers.clone(), &config.overrides);
         let controllers = self.client(manager(), &agent("controller-manager"));
         let (pki, tools) = (self.pki.clone(), config.test_tools.as_ref());
         let clock = tools.map(|tools| tools.clock.clone()).unwrap_or_default();
@@ -324,10 +336,13 @@ impl Server {
             ..controllers_config(self.pki.ca_pem())
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
+            .only(overrides.controllers.clone())
             .shown_in(shown_in);
         let work = move |stop| service.clone().run(stop);
         self.elect("kube-controller-manager", controllers, identity, work);
-
+        if !overrides.has_nodes {
+            return;
+        }
         let scheduler = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), &agent("scheduler"));
         let config = coracle_scheduler::Config { clock, ..Default::default() };
         let service = coracle_scheduler::Service::new(config, scheduler.clone(), informers);
@@ -470,6 +485,7 @@ fn api_config(
     let front_proxy = renewals.made(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::client_as(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
+    let overrides = &config.overrides;
     let mut api = coracle_apiserver::Config {
         listen: config.listen,
         tls: Arc::new(tls::server_as(&shown, Some(pki.ca_pem()), &config.security.tls())?),
@@ -480,10 +496,14 @@ fn api_config(
         front_proxy: FrontProxy { ca_pem: pki.front_proxy_ca_pem().to_owned(), identity: front_proxy },
         master_fabric_ip: fabric_ip,
         advertise_address: config.advertise(),
-        service_cidr: SERVICE_CIDR,
-        node_ports: 30_000..=32_767,
+        service_cidr: overrides.service_cidr,
+        node_ports: overrides.node_ports.clone(),
+        has_name_server: overrides.has_nodes,
+        event_ttl_s: overrides.event_ttl_s,
+        disabled_admission_plugins: overrides.disabled_admission_plugins.clone(),
+        always_allow: overrides.always_allow,
         compact_every: store.is_external().then_some(COMPACT_EVERY),
-        limits: coracle_apiserver::config::Limits::default(),
+        limits: overrides.limits.clone(),
         extensions: admission.map(|admission| admission as Arc<dyn Extension>).into_iter().collect(),
         clock: Default::default(),
         faults: None,
@@ -503,6 +523,7 @@ fn api_config(
         api.extensions.extend(tools.extensions(&store.kv(), pki));
     }
     config.security.apply(&mut api, pki, store.is_external())?;
+    overrides.apply_authentication(&mut api);
     Ok(api)
 }
 

@@ -7,7 +7,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, Resource, meta, names};
 use serde_json::Value;
 
 use crate::check::{self, IMMUTABLE};
-use crate::view::{at, entries, flag, has, keep, list, object_mut, text};
+use crate::view::{at, entries, flag, has, keep, list, text};
 
 /// Bytes that all annotations of an object may have, keys and values together.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
@@ -46,19 +46,6 @@ pub(crate) fn restore(new: &mut Value, old: &Value) {
     }
     if let Some(metadata) = metadata.as_object_mut() {
         metadata.remove("managedFields");
-    }
-}
-
-/// Adds a finalizer to a new object, unless it has it.
-pub(crate) fn add_finalizer(object: &mut Value, name: &str) {
-    let Some(metadata) = object_mut(object, "metadata") else { return };
-    let finalizers = metadata.entry("finalizers").or_insert_with(|| Value::Array(Vec::new()));
-    if finalizers.is_null() {
-        *finalizers = Value::Array(Vec::new());
-    }
-    let missing = finalizers.as_array_mut().filter(|list| !list.iter().any(|f| f == name));
-    if let Some(finalizers) = missing {
-        finalizers.push(name.into());
     }
 }
 

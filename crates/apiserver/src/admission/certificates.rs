@@ -15,17 +15,23 @@ const GROUP: &str = "certificates.k8s.io";
 /// Signs certificates of clients of the API.
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
-/// The plugin.
-pub(super) struct Certificates;
+/// The three plugins, which differ in the write that they look at.
+pub(super) enum Certificates {
+    Approval,
+    Signing,
+    SubjectRestriction,
+}
 
 #[async_trait]
 impl Plugin for Certificates {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
+        let write = match self {
+            Self::Approval => (Operation::Update, "approval"),
+            Self::Signing => (Operation::Update, "status"),
+            Self::SubjectRestriction => (Operation::Create, ""),
+        };
         attributes.row.is(GROUP, "certificatesigningrequests")
-            && matches!(
-                (attributes.operation, attributes.subresource),
-                (Operation::Create, "") | (Operation::Update, "approval" | "status")
-            )
+            && (attributes.operation, attributes.subresource) == write
     }
 
     async fn validate(

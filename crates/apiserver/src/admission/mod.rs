@@ -1,6 +1,6 @@
 //! Admission: what the cluster adds to an object, or has against it, before it is stored.
 //!
-//! [`Admission::standard`] is the whole list of plugins, in the order in which they run. A
+//! [`plugins`] is the whole list of plugins, in the order in which they run. A
 //! plugin looks at one write and changes the object or refuses it; it may read through its
 //! [`Handles`] and never writes. It must be cheap to ask [`Plugin::handles`]: every write does.
 
@@ -21,6 +21,7 @@ mod priority;
 mod review;
 mod runtime_class;
 mod service_account;
+mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
 mod webhook;
 
@@ -227,6 +228,46 @@ pub(crate) trait Plugin: Send + Sync {
     }
 }
 
+/// The name of the plugin that the registry stands for: it charges quotas in the transaction of a write.
+pub(crate) const RESOURCE_QUOTA: &str = "ResourceQuota";
+
+/// The names of all admission plugins, as kube-apiserver's flags have them.
+#[must_use]
+pub fn admission_plugins() -> Vec<&'static str> {
+    plugins().into_iter().map(|(name, _)| name).chain([RESOURCE_QUOTA]).collect()
+}
+
+/// Every plugin with its name, in the order in which they run.
+fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
+    use certificates::Certificates;
+    use storage_object_in_use_protection::StorageObjectInUseProtection;
+    vec![
+        ("NamespaceLifecycle", Box::new(namespace_lifecycle::NamespaceLifecycle)),
+        ("LimitRanger", Box::new(limit_ranger::LimitRanger)),
+        ("ServiceAccount", Box::new(service_account::ServiceAccount)),
+        ("NodeRestriction", Box::new(node_restriction::NodeRestriction)),
+        ("TaintNodesByCondition", Box::new(taint_nodes_by_condition::TaintNodesByCondition)),
+        ("PodSecurity", Box::new(pod_security::PodSecurity)),
+        ("Priority", Box::new(priority::Priority)),
+        ("DefaultTolerationSeconds", Box::new(default_toleration_seconds::DefaultTolerationSeconds)),
+        ("DefaultStorageClass", Box::new(default_storage_class::DefaultStorageClass)),
+        ("StorageObjectInUseProtection", Box::new(StorageObjectInUseProtection)),
+        ("PersistentVolumeClaimResize", Box::new(claim_resize::PersistentVolumeClaimResize)),
+        ("RuntimeClass", Box::new(runtime_class::RuntimeClass)),
+        ("CertificateApproval", Box::new(Certificates::Approval)),
+        ("CertificateSigning", Box::new(Certificates::Signing)),
+        ("CertificateSubjectRestriction", Box::new(Certificates::SubjectRestriction)),
+        ("DefaultIngressClass", Box::new(default_ingress_class::DefaultIngressClass)),
+        ("PodTopologyLabels", Box::new(pod_topology_labels::PodTopologyLabels)),
+        ("MutatingAdmissionPolicy", Box::new(policy::Mutating::default())),
+        ("MutatingAdmissionWebhook", Box::new(webhook::Mutating::default())),
+        ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
+        // Policies that are components are configured as webhooks.
+        ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::components())),
+        ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::webhooks())),
+    ]
+}
+
 /// The plugins, in order.
 pub(crate) struct Admission {
     plugins: Vec<Box<dyn Plugin>>,
@@ -235,29 +276,10 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Those that every cluster has.
-    pub(crate) fn standard(handles: Handles) -> Self {
-        let plugins: Vec<Box<dyn Plugin>> = vec![
-            Box::new(namespace_lifecycle::NamespaceLifecycle),
-            Box::new(limit_ranger::LimitRanger),
-            Box::new(service_account::ServiceAccount),
-            Box::new(node_restriction::NodeRestriction),
-            Box::new(taint_nodes_by_condition::TaintNodesByCondition),
-            Box::new(pod_security::PodSecurity),
-            Box::new(priority::Priority),
-            Box::new(default_toleration_seconds::DefaultTolerationSeconds),
-            Box::new(default_storage_class::DefaultStorageClass),
-            Box::new(claim_resize::PersistentVolumeClaimResize),
-            Box::new(runtime_class::RuntimeClass),
-            Box::new(certificates::Certificates),
-            Box::new(default_ingress_class::DefaultIngressClass),
-            Box::new(pod_topology_labels::PodTopologyLabels),
-            Box::new(policy::Mutating::default()),
-            Box::new(webhook::Mutating::default()),
-            Box::new(policy::Validating::default()),
-            Box::new(webhook::Validating::components()),
-            Box::new(webhook::Validating::webhooks()),
-        ];
+    /// Those that every cluster has, without the ones named in `disabled`.
+    pub(crate) fn standard(handles: Handles, disabled: &[String]) -> Self {
+        let enabled = plugins().into_iter().filter(|(name, _)| !disabled.iter().any(|one| one == name));
+        let plugins = enabled.map(|(_, plugin)| plugin).collect();
         Self { plugins, handles, decisions: Decisions::default() }
     }
 

@@ -61,7 +61,7 @@ use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{Admission, Handles, PolicyRuntime};
+use crate::admission::{Admission, Handles, PolicyRuntime, RESOURCE_QUOTA};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
 use crate::metrics::Decisions;
@@ -97,6 +97,10 @@ pub struct Config {
     pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// What tests make go wrong.
     pub faults: Option<Faults>,
+    /// Admission plugins that do not run.
+    pub disabled_admission_plugins: Vec<String>,
+    /// Everybody may do everything.
+    pub always_allow: bool,
     /// Answers SubjectAccessReviews where roles do not allow something.
     pub(crate) authorization_webhook: Option<Remote>,
 }
@@ -112,13 +116,15 @@ impl Default for Config {
         Self {
             service_cidr: Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 0, 0, 0), 16),
             node_ports: 30_000..=32_767,
-            event_ttl_s: 3600,
+            event_ttl_s: crate::server::config::EVENT_TTL_S,
             history_bytes_per_kind: 4 * 1024 * 1024,
             kubelet_tls: None,
             front_proxy: None,
             encryption: Encryption::default(),
             policies: None,
             faults: None,
+            disabled_admission_plugins: Vec::new(),
+            always_allow: false,
             authorization_webhook: None,
         }
     }
@@ -169,6 +175,8 @@ struct Inner {
     encryption: Encryption,
     faults: Option<Faults>,
     quotas: quotas::NamespaceLocks,
+    /// Whether writes are charged to quotas.
+    charges_quotas: bool,
     written: recent_writes::RecentWrites,
     services: services::Allocators,
     event_leases: event_ttl::EventLeases,
@@ -190,14 +198,16 @@ impl Registry {
         let outbound = Outbound::new(Directory::new(lister.clone(), config.kubelet_tls, config.front_proxy));
         let reviewer =
             config.authorization_webhook.map(|remote| WebhookAuthorizer::new(remote, outbound.clone()));
-        let authorizer = Authorizer::new(NodeRelations::new(storage.caches.clone()), reviewer);
-        let admission = Admission::standard(Handles {
+        let authorizer =
+            Authorizer::new(NodeRelations::new(storage.caches.clone()), reviewer, config.always_allow);
+        let handles = Handles {
             lister: lister.clone(),
             authorizer: authorizer.clone(),
             outbound: outbound.clone(),
             policies: config.policies,
             faults: config.faults.clone(),
-        });
+        };
+        let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
             storage,
             lister,
@@ -209,6 +219,7 @@ impl Registry {
             admission,
             authorizer,
             quotas: quotas::NamespaceLocks::default(),
+            charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             written: recent_writes::RecentWrites::default(),
             services,
             event_leases,

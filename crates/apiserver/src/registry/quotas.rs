@@ -64,7 +64,7 @@ pub(super) type NamespaceLock<'a> = Option<MutexGuard<'a, ()>>;
 impl Registry {
     /// The quotas of a namespace, as far as this master knows.
     async fn quotas(&self, namespace: &str) -> Result<Vec<Arc<Object>>, Status> {
-        if namespace.is_empty() {
+        if namespace.is_empty() || !self.0.charges_quotas {
             return Ok(Vec::new());
         }
         self.0.lister.known_in("", "resourcequotas", namespace).await

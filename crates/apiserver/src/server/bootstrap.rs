@@ -90,7 +90,9 @@ pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters)
 
 /// A Service of somebody else's may have the address, in whose place that of the name server is not put.
 async fn ensure_name_server(config: &Config, registry: &Registry) {
-    let Some(service) = dns_service::service(config.service_cidr) else { return };
+    let Some(service) = dns_service::service(config.service_cidr).filter(|_| config.has_name_server) else {
+        return;
+    };
     if let Err(error) = ensure(registry, service).await {
         tracing::warn!(%error, "pods cannot ask for names at the usual address");
     }

@@ -15,7 +15,7 @@ use http::{Method, Request, Response, StatusCode};
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-pub use crate::admission::PolicyRuntime;
+pub use crate::admission::{PolicyRuntime, admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig};
 pub use crate::authentication::Authentication;
 pub use crate::metrics::OtherMetrics;
@@ -82,6 +82,14 @@ pub struct Config {
     pub advertise_address: IpAddr,
     /// Where cluster IPs come from; `default/kubernetes` takes the first.
     pub service_cidr: Ipv4Net,
+    /// Whether `kube-system/kube-dns` is made: where nodes of Coracle answer for names.
+    pub has_name_server: bool,
+    /// How long an Event is kept, in seconds.
+    pub event_ttl_s: i64,
+    /// Those of [`admission_plugins`] that do not run.
+    pub disabled_admission_plugins: Vec<String>,
+    /// Everybody who is authenticated may do everything (`--authorization-mode=AlwaysAllow`); for tests.
+    pub always_allow: bool,
     /// Where node ports come from.
     pub node_ports: RangeInclusive<u16>,
     /// How often the store's history is compacted, leaving the last such span. `None` where
@@ -180,5 +188,7 @@ impl Default for Limits {
 
 /// How often the history of an external etcd is compacted, as by kube-apiserver.
 pub const COMPACT_EVERY: Duration = Duration::from_secs(300);
+/// How long an Event is kept unless configured, in seconds.
+pub const EVENT_TTL_S: i64 = 3600;
 /// Issuer of ServiceAccount tokens and default audience of the API server.
 pub const TOKEN_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

@@ -98,6 +98,9 @@ impl Service {
                 policies: config.policies.clone(),
                 faults: config.faults.clone(),
                 authorization_webhook: webhook,
+                event_ttl_s: config.event_ttl_s,
+                disabled_admission_plugins: config.disabled_admission_plugins.clone(),
+                always_allow: config.always_allow,
                 ..registry::Config::default()
             },
         );
@@ -108,7 +111,7 @@ impl Service {
         let config = Arc::new(config);
         let readiness = Readiness::new();
         let router = Router::new(config.clone(), registry.clone(), kv.clone(), readiness.clone(), audit)?;
-        let handle = Handle { router, local_addr, mount_addr, readiness };
+        let handle = Handle { config: config.clone(), router, local_addr, mount_addr, readiness };
         Ok(Self { config, kv, listener, mount_listener, registry, handle })
     }
 
@@ -194,6 +197,7 @@ async fn start(
 /// Reaches an API server; cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
+    config: Arc<Config>,
     router: Router,
     local_addr: SocketAddr,
     mount_addr: Option<SocketAddr>,
@@ -219,6 +223,18 @@ impl Handle {
     #[must_use]
     pub fn mount_addr(&self) -> Option<SocketAddr> {
         self.mount_addr
+    }
+
+    /// Serves the API on a further listener, with TLS settings of its own, from when the server is ready until it
+    /// stops.
+    pub fn serve_on(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> BoxFuture<'static, ()> {
+        let Self { config, router, readiness, .. } = self.clone();
+        Box::pin(async move {
+            let stopping = readiness.stopping();
+            if stopping.run_until_cancelled(readiness.ready()).await.is_some() {
+                listener::serve(listener, tls, router, &config.limits, &stopping).await;
+            }
+        })
     }
 
     /// Waits until the server answers every kind of request. Never returns if it fails to

@@ -5,6 +5,7 @@ mod acme;
 mod certs;
 mod controls;
 mod diagnosis;
+mod envtest;
 mod gateway;
 mod image;
 mod nodes;
@@ -27,6 +28,7 @@ pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
+pub use envtest::{EnvtestArgs, EnvtestCommand};
 pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
@@ -105,6 +107,8 @@ pub enum Command {
         /// Into which folder.
         dir: PathBuf,
     },
+    /// Stand in for etcd and kube-apiserver in tests that use controller-runtime's envtest.
+    Envtest(EnvtestArgs),
     /// Print the version.
     Version,
     /// Print a completion script.

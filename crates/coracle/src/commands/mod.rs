@@ -4,6 +4,8 @@ mod certs;
 mod controls;
 mod debug;
 mod doctor;
+pub mod drop_in;
+mod envtest;
 mod image;
 mod nodes;
 mod parts;
@@ -57,6 +59,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .with_context(|| dir.display().to_string()),
+        Command::Envtest(arguments) => envtest::run(arguments),
         Command::Version => {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())

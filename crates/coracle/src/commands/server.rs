@@ -8,6 +8,7 @@ use super::told_to_stop;
 use crate::cli;
 use crate::datadir::DataDir;
 use crate::masters::{Invitation, Masters, PeerAddress};
+use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::server::{Server, ServerConfig};
 use crate::store::Datastore;
@@ -37,6 +38,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
         registry: arguments.registry,
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme,
+        overrides: Overrides::default(),
     };
     let mut stop = std::pin::pin!(told_to_stop());
     let mut server = tokio::select! {

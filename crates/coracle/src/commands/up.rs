@@ -18,6 +18,7 @@ use crate::cli::{NodeIp, ReadyOutput, Up};
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::loopback::LoopbackBlock;
 use crate::manifest::{self, Document};
+use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::server::Server;
 use crate::store::Datastore;
@@ -59,6 +60,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         acme: arguments.acme,
         node: arguments.node.settings(),
         gateway: arguments.node.gateway.settings(),
+        overrides: Overrides::default(),
     };
     let mut stop = std::pin::pin!(async {
         tokio::select! {

@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::persistentvolumeclaim::{OLD_CLASS, access_modes};
-use super::{Kind, Look, check, metadata, pod, resource};
+use super::{Kind, Look, check, pod, resource};
 use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
 mod sources;
@@ -24,10 +24,6 @@ const RENAMED: [(&str, &str); 5] = [
 pub(super) struct PersistentVolume;
 
 impl Kind for PersistentVolume {
-    fn prepare_create(&self, object: &mut Value) {
-        metadata::add_finalizer(object, "kubernetes.io/pv-protection");
-    }
-
     fn identify(&self, object: &mut Value) {
         let now = meta::creation_timestamp(object).unwrap_or_default().to_owned();
         if let (false, Some(status)) = (now.is_empty(), object_mut(object, "status")) {

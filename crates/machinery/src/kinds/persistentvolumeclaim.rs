@@ -42,7 +42,6 @@ pub(super) struct PersistentVolumeClaim;
 
 impl Kind for PersistentVolumeClaim {
     fn prepare_create(&self, object: &mut Value) {
-        metadata::add_finalizer(object, "kubernetes.io/pvc-protection");
         if let Some(spec) = object.get_mut("spec") {
             data_sources(spec, &Value::Null);
         }
@@ -404,7 +403,6 @@ mod tests {
         let mut object = claim(json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "other"}}));
         PersistentVolumeClaim.prepare_create(&mut object);
         assert_eq!(object["spec"]["dataSourceRef"], object["spec"]["dataSource"]);
-        assert_eq!(object["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
         let mut foreign =
             claim(json!({"dataSource": {"apiGroup": "tapes.example.org", "kind": "Tape", "name": "t"}}));
         PersistentVolumeClaim.prepare_create(&mut foreign);

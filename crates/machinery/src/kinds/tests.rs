@@ -151,13 +151,6 @@ fn minimal_objects_are_whole() {
         ("storage.k8s.io", "StorageClass", json!({"provisioner": "a/b"}), "/reclaimPolicy", json!("Delete")),
         (
             "",
-            "PersistentVolumeClaim",
-            json!({}),
-            "/metadata/finalizers",
-            json!(["kubernetes.io/pvc-protection"]),
-        ),
-        (
-            "",
             "ReplicationController",
             json!({"spec": {"template": template()}}),
             "/spec/selector",

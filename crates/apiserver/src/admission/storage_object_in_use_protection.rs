@@ -1,0 +1,43 @@
+//! StorageObjectInUseProtection: new volumes and claims get the finalizer that keeps them while they are in use.
+//! The volume protection controller removes it.
+
+use async_trait::async_trait;
+use coracle_api::status::Status;
+use serde_json::{Value, json};
+
+use crate::admission::{Attributes, Handles, Operation, Plugin, member};
+
+/// The plugin.
+pub(super) struct StorageObjectInUseProtection;
+
+#[async_trait]
+impl Plugin for StorageObjectInUseProtection {
+    fn handles(&self, attributes: &Attributes<'_>) -> bool {
+        finalizer(attributes).is_some()
+    }
+
+    async fn admit(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &mut Value,
+        _: &Handles,
+    ) -> Result<(), Status> {
+        let finalizers =
+            member(object, "metadata", json!({})).and_then(|it| member(it, "finalizers", json!([])));
+        if let (Some(Value::Array(finalizers)), Some(name)) = (finalizers, finalizer(attributes))
+            && !finalizers.iter().any(|one| one == name)
+        {
+            finalizers.push(name.into());
+        }
+        Ok(())
+    }
+}
+
+fn finalizer(attributes: &Attributes<'_>) -> Option<&'static str> {
+    [
+        ("persistentvolumes", "kubernetes.io/pv-protection"),
+        ("persistentvolumeclaims", "kubernetes.io/pvc-protection"),
+    ]
+    .into_iter()
+    .find_map(|(plural, name)| attributes.is(Operation::Create, "", plural).then_some(name))
+}

@@ -1,0 +1,102 @@
+//! `etcd`, as envtest starts it: the store alone, one member, without TLS, on loopback.
+
+use std::ffi::OsString;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result};
+use clap::Parser;
+use clap::builder::BoolishValueParser;
+use coracle_store::{Embedded, EmbeddedConfig, Storage, etcd};
+use tokio_util::sync::CancellationToken;
+
+use super::flags::IgnoredFlags;
+use super::told_to_stop_or_orphaned;
+use crate::commands::block_on;
+use crate::logs;
+use crate::tasks::{Tasks, stop_deadline};
+
+/// What tunes an etcd, or is about peers, of which one member has none. Flags of TLS are not among them: who asks
+/// for that must not get less.
+const IGNORED: IgnoredFlags = IgnoredFlags {
+    switches: "debug enable-grpc-gateway enable-pprof enable-v2 pre-vote",
+    with_value: "auto-compaction-mode auto-compaction-retention backend-batch-interval backend-batch-limit
+        election-timeout experimental-watch-progress-notify-interval feature-gates heartbeat-interval
+        initial-advertise-peer-urls initial-cluster initial-cluster-state initial-cluster-token listen-metrics-urls
+        listen-peer-urls log-format log-level log-outputs logger max-request-bytes max-snapshots max-txn-ops max-wals
+        metrics snapshot-count watch-progress-notify-interval",
+};
+
+/// Coracle's store in the place of etcd, for envtest.
+#[derive(Debug, Parser)]
+#[command(name = "etcd", version = concat!("of Coracle ", env!("CARGO_PKG_VERSION")))]
+struct Flags {
+    /// Name of this member.
+    #[arg(long, default_value = "default")]
+    name: String,
+    /// Directory of the store.
+    #[arg(long, value_name = "DIR", default_value = "default.etcd")]
+    data_dir: PathBuf,
+    /// Where clients are served: one http:// URL on loopback.
+    #[arg(long, value_name = "URL", default_value = "http://localhost:2379", value_parser = address)]
+    listen_client_urls: SocketAddr,
+    /// What member lists tell clients.
+    #[arg(long, value_name = "URL,URL…", value_delimiter = ',')]
+    advertise_client_urls: Vec<String>,
+    /// Most bytes of disk before writes are refused; 0 is without bound.
+    #[arg(long, value_name = "BYTES", default_value_t = 0)]
+    quota_backend_bytes: u64,
+    /// Do not wait for the disk: a crash of the machine loses data.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    unsafe_no_fsync: Option<bool>,
+}
+
+pub(super) fn run(arguments: &[OsString]) -> Result<()> {
+    let stop = told_to_stop_or_orphaned();
+    let (flags, ignored) = IGNORED.parse(arguments);
+    logs::init(0, logs::Format::Text);
+    ignored.log();
+    block_on(serve(flags, stop))
+}
+
+async fn serve(flags: Flags, told_to_stop: impl Future<Output = Result<()>>) -> Result<()> {
+    let storage = if flags.unsafe_no_fsync == Some(true) { Storage::Unsynced } else { Storage::Dir };
+    let mut config = EmbeddedConfig::new(storage(flags.data_dir.join("store")));
+    config.name = flags.name;
+    config.client_urls.clone_from(&flags.advertise_client_urls);
+    config.quota_bytes = flags.quota_backend_bytes;
+    let store = Embedded::open(config).await.context("the store cannot be opened")?;
+    let served = async {
+        let config = etcd::Config {
+            listen: flags.listen_client_urls,
+            tls: None,
+            client_urls: flags.advertise_client_urls,
+        };
+        let server = etcd::Server::new(store.clone(), config).await?;
+        println!("etcd API: http://{}", server.local_addr());
+        let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
+        tasks.spawn("etcd API", server.run(stop.clone()));
+        let ended = tokio::select! {
+            biased;
+            told = told_to_stop => told,
+            error = tasks.first_end() => Err(error),
+        };
+        stop.cancel();
+        tasks.finish(stop_deadline()).await;
+        ended
+    };
+    let served = served.await;
+    store.shutdown().await;
+    served
+}
+
+/// The address of a URL; of a name's addresses one of IPv4, as etcd chooses.
+fn address(url: &str) -> Result<SocketAddr> {
+    let host = url
+        .strip_prefix("http://")
+        .filter(|host| !host.contains(','))
+        .context("only one http:// URL is served")?;
+    let addresses = host.trim_end_matches('/').to_socket_addrs()?;
+    addresses.min_by_key(SocketAddr::is_ipv6).context("the name has no address")
+}

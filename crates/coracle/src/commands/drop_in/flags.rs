@@ -1,0 +1,86 @@
+//! Flags of another program that are known and have no effect here. They are taken out of a command line before it
+//! is parsed, and named in the log.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+use clap::Parser;
+
+/// Flags without effect, by their names without dashes, separated by white space.
+pub(super) struct IgnoredFlags {
+    /// Those that are `--flag` or `--flag=false`.
+    pub(super) switches: &'static str,
+    /// Those that are `--flag=value` or `--flag value`.
+    pub(super) with_value: &'static str,
+}
+
+/// The flags without effect that a command line had.
+#[derive(Debug, Default)]
+pub(super) struct GivenFlags(BTreeSet<&'static str>);
+
+impl IgnoredFlags {
+    /// Parses the other flags. As clap does, it ends the process after `--help` or a mistake.
+    pub(super) fn parse<T: Parser>(&self, arguments: &[OsString]) -> (T, GivenFlags) {
+        let (rest, given) = self.remove(arguments);
+        let all: BTreeSet<&str> =
+            self.switches.split_whitespace().chain(self.with_value.split_whitespace()).collect();
+        let help = format!("Accepted, and without effect: {}", listed(&all));
+        let command = T::command().after_help(help).args_override_self(true);
+        let name = OsString::from(command.get_name());
+        let matches = command.get_matches_from(std::iter::once(name).chain(rest));
+        (T::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), given)
+    }
+
+    fn remove(&self, arguments: &[OsString]) -> (Vec<OsString>, GivenFlags) {
+        let (mut rest, mut given) = (Vec::new(), GivenFlags::default());
+        let mut arguments = arguments.iter();
+        while let Some(argument) = arguments.next() {
+            let flag = argument.to_str().and_then(|text| text.strip_prefix("--")).unwrap_or_default();
+            let (name, has_value) = flag.split_once('=').map_or((flag, false), |(name, _)| (name, true));
+            let find = |list: &'static str| list.split_whitespace().find(|known| *known == name);
+            if let Some(name) = find(self.switches) {
+                given.0.insert(name);
+            } else if let Some(name) = find(self.with_value) {
+                given.0.insert(name);
+                if !has_value {
+                    arguments.next();
+                }
+            } else {
+                rest.push(argument.clone());
+            }
+        }
+        (rest, given)
+    }
+}
+
+impl GivenFlags {
+    /// Adds a flag whose value asks for what is not here.
+    pub(super) fn add(&mut self, name: &'static str) {
+        self.0.insert(name);
+    }
+
+    /// Names them, in one line.
+    pub(super) fn log(&self) {
+        if !self.0.is_empty() {
+            tracing::warn!("these flags have no effect in Coracle: {}", listed(&self.0));
+        }
+    }
+}
+
+fn listed(names: &BTreeSet<&str>) -> String {
+    names.iter().map(|name| format!("--{name}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignored_flags_take_their_values_with_them() {
+        let ignored = IgnoredFlags { switches: "on off", with_value: "a b" };
+        let line = "--on x --a 1 --a=2 --kept 3 --off=false --b= --ab -a";
+        let (rest, given) = ignored.remove(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        assert_eq!(rest, ["x", "--kept", "3", "--ab", "-a"]);
+        assert_eq!(listed(&given.0), "--a, --b, --off, --on");
+    }
+}

@@ -1,0 +1,64 @@
+//! `ctr images import` and `ls`, by which users of k3s give it images: `coracle image` under containerd's words.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::{Parser, Subcommand};
+
+use super::{DATA_DIR, rooted};
+use crate::cli::{DataDirArg, ImageArgs, ImageCommand};
+use crate::commands::drop_in::flags::IgnoredFlags;
+use crate::commands::{block_on, image};
+use crate::logs;
+
+/// There is one store of images, and of an image it takes what is WebAssembly.
+const IGNORED: IgnoredFlags = IgnoredFlags {
+    switches: "all-platforms digests local no-unpack",
+    with_value: "address platform snapshotter",
+};
+
+/// The images of Coracle in the place of k3s.
+#[derive(Debug, Parser)]
+#[command(name = "ctr")]
+struct Ctr {
+    /// The namespace of Kubernetes' images, the only one.
+    #[arg(long, short, value_parser = ["k8s.io"])]
+    namespace: Option<String>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Work with images.
+    #[command(subcommand, aliases = ["image", "i"])]
+    Images(Images),
+}
+
+#[derive(Debug, Subcommand)]
+enum Images {
+    /// Import an archive of images; - is the standard input.
+    Import { file: PathBuf },
+    /// List the images.
+    #[command(alias = "list")]
+    Ls,
+}
+
+pub(in crate::commands::drop_in) fn run(arguments: &[OsString]) -> Result<()> {
+    let (Ctr { command: Command::Images(command), .. }, ignored) = IGNORED.parse(arguments);
+    logs::init(0, logs::Format::Text);
+    ignored.log();
+    let mut spooled = None;
+    let command = match command {
+        Images::Import { file } if file == Path::new("-") => {
+            // An archive is read out of order.
+            let file = spooled.insert(tempfile::NamedTempFile::new().context("no room for the archive")?);
+            std::io::copy(&mut std::io::stdin(), file)?;
+            ImageCommand::Load { file: file.path().to_owned(), reference: None }
+        }
+        Images::Import { file } => ImageCommand::Load { file, reference: None },
+        Images::Ls => ImageCommand::Ls,
+    };
+    block_on(image::run(ImageArgs { dir: DataDirArg { data_dir: rooted(DATA_DIR) }, command }))
+}

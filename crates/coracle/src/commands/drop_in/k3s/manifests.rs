@@ -1,0 +1,97 @@
+//! k3s's folder of manifests: each file is applied when it appears or changes, and again until that succeeds, since
+//! it may need a kind or a namespace of another file. Nothing is ever deleted.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use crate::manifest;
+
+/// How often the folder is read.
+const POLL: Duration = Duration::from_millis(500);
+/// Most levels of folders below it; deeper files are not seen.
+const DEPTH_MAX: usize = 8;
+
+/// The folder, and what came of its files.
+pub(super) struct Manifests {
+    client: kube::Client,
+    dir: PathBuf,
+    /// Names of files and folders, without endings, that are left out.
+    disabled: Vec<String>,
+    outcomes: HashMap<PathBuf, Outcome>,
+}
+
+#[derive(PartialEq)]
+enum Outcome {
+    /// It was applied when it had this time and length.
+    Applied(SystemTime, u64),
+    /// It failed so, which is in the log.
+    Failed(String),
+}
+
+impl Manifests {
+    pub(super) fn new(client: kube::Client, dir: PathBuf, disabled: Vec<String>) -> Self {
+        Self { client, dir, disabled, outcomes: HashMap::new() }
+    }
+
+    /// Goes on applying what changes.
+    pub(super) async fn follow(&mut self) -> Infallible {
+        loop {
+            tokio::time::sleep(POLL).await;
+            self.apply_changed().await;
+        }
+    }
+
+    /// Applies what is not applied as it is now, in the order of the names.
+    pub(super) async fn apply_changed(&mut self) {
+        let mut before = std::mem::take(&mut self.outcomes);
+        for file in self.files(&self.dir, DEPTH_MAX) {
+            let Ok(metadata) = file.metadata() else { continue };
+            let applied =
+                Outcome::Applied(metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH), metadata.len());
+            let before = before.remove(&file);
+            let outcome = if before.as_ref() == Some(&applied) {
+                applied
+            } else {
+                self.apply(&file).await.map_or_else(|error| Outcome::Failed(error.to_string()), |()| applied)
+            };
+            if let Outcome::Failed(why) = &outcome
+                && before.as_ref() != Some(&outcome)
+            {
+                tracing::warn!("{why}; it is tried again");
+            }
+            self.outcomes.insert(file, outcome);
+        }
+    }
+
+    /// Tries every document, since an earlier one may need a later one; the error is the first.
+    async fn apply(&self, file: &Path) -> Result<(), manifest::Error> {
+        let mut outcome = Ok(());
+        for document in manifest::read(file)? {
+            outcome = outcome.and(manifest::apply(&self.client, &document).await.map(drop));
+        }
+        outcome
+    }
+
+    fn files(&self, dir: &Path, depth: usize) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        paths.sort();
+        let mut files = Vec::new();
+        for path in paths {
+            let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+            if stem.starts_with('.') || self.disabled.iter().any(|name| *name == stem) {
+                continue;
+            }
+            let is_manifest =
+                path.extension().is_some_and(|end| end == "yaml" || end == "yml" || end == "json");
+            if path.is_dir() && depth > 0 {
+                files.extend(self.files(&path, depth - 1));
+            } else if is_manifest && !path.with_added_extension("skip").exists() {
+                files.push(path);
+            }
+        }
+        files
+    }
+}

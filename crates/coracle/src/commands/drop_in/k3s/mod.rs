@@ -1,0 +1,210 @@
+//! `k3s server`, as Testcontainers starts it: a cluster of one node, with k3s's paths and the log line that is
+//! waited for. `CORACLE_K3S_ROOT` names a directory that stands for `/`.
+
+pub(super) mod ctr;
+mod manifests;
+
+use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::{Args, Parser};
+use coracle_pki::{CertRequest, Kubeconfig};
+
+use super::flags::IgnoredFlags;
+use crate::cluster::{Cluster, ClusterConfig};
+use crate::commands::{block_on, told_to_stop};
+use crate::datadir::write_private;
+use crate::logs;
+use crate::progress::Progress;
+use crate::server::Server;
+use manifests::Manifests;
+
+/// What Testcontainers waits for, in every language.
+const READY_LINE: &str = "Node controller sync successful";
+const KUBECONFIG: &str = "etc/rancher/k3s/k3s.yaml";
+const MANIFESTS: &str = "var/lib/rancher/k3s/server/manifests";
+/// Coracle's data directory.
+const DATA_DIR: &str = "var/lib/rancher/k3s/coracle";
+
+/// Components of k3s, and the controllers that do their work here.
+const COMPONENTS: [(&str, &str); 3] =
+    [("servicelb", "service-lb"), ("local-storage", "local-path"), ("metrics-server", "metrics-api")];
+
+/// What is about Linux containers, or about parts of k3s that are not here.
+const IGNORED: IgnoredFlags = IgnoredFlags {
+    switches: "cluster-init disable-cloud-controller disable-helm-controller disable-network-policy
+        prefer-bundled-bin rootless secrets-encryption",
+    with_value:
+        "egress-selector-mode flannel-backend kube-apiserver-arg kube-controller-manager-arg kube-proxy-arg
+        kube-scheduler-arg kubelet-arg node-name snapshotter token",
+};
+
+/// Coracle in the place of k3s, for Testcontainers.
+#[derive(Debug, Parser)]
+#[command(name = "k3s", version = coracle_api::VERSION)]
+enum Command {
+    /// Run a cluster of one node.
+    Server(ServerFlags),
+}
+
+#[derive(Debug, Args)]
+struct ServerFlags {
+    /// Do without traefik (the gateway), servicelb, local-storage, metrics-server, or the manifest of this name.
+    #[arg(long, alias = "no-deploy", value_name = "NAME,NAME…", value_delimiter = ',')]
+    disable: Vec<String>,
+    /// Further names and addresses by which the API server is reached.
+    #[arg(long, value_name = "NAME,NAME…", value_delimiter = ',')]
+    tls_san: Vec<String>,
+    /// Address of the API server.
+    #[arg(long, value_name = "ADDRESS", default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
+    bind_address: IpAddr,
+    /// Its port; 0 chooses one.
+    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    https_listen_port: u16,
+    /// Address of the node, where node ports are; default: that of the default route.
+    #[arg(long, value_name = "ADDRESS")]
+    node_ip: Option<Ipv4Addr>,
+    /// Where the kubeconfig is written [default: /etc/rancher/k3s/k3s.yaml].
+    #[arg(long, short = 'o', env = "K3S_KUBECONFIG_OUTPUT", value_name = "FILE")]
+    write_kubeconfig: Option<PathBuf>,
+    /// Its mode, in octal.
+    #[arg(long, env = "K3S_KUBECONFIG_MODE", value_name = "MODE", default_value = "600")]
+    #[arg(value_parser = |text: &str| u32::from_str_radix(text, 8))]
+    write_kubeconfig_mode: u32,
+    /// Log more.
+    #[arg(long)]
+    debug: bool,
+}
+
+/// Whether arguments of `coracle` are those of k3s: `server` with a flag that Testcontainers always gives, and that
+/// `coracle server` does not have.
+pub(super) fn is_meant(arguments: &[OsString]) -> bool {
+    let mut names =
+        arguments.iter().map(|argument| argument.to_str().and_then(|text| text.split('=').next()));
+    names.next() == Some(Some("server"))
+        && names.any(|name| matches!(name, Some("--disable" | "--no-deploy")))
+}
+
+pub(super) fn run(arguments: &[OsString]) -> Result<()> {
+    if let Some((_, rest)) = arguments.split_first().filter(|(first, _)| *first == "ctr") {
+        return ctr::run(rest);
+    }
+    let (Command::Server(flags), ignored) = IGNORED.parse(arguments);
+    logs::init(if flags.debug { 2 } else { 0 }, logs::Format::Text);
+    ignored.log();
+    block_on(serve(flags))
+}
+
+/// `cat FILE…`, by which Testcontainers for Python reads the kubeconfig from an image that has nothing but us.
+pub(super) fn cat(files: &[OsString]) -> Result<()> {
+    for file in files {
+        let copied =
+            fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut std::io::stdout()));
+        copied.with_context(|| file.display().to_string())?;
+    }
+    Ok(())
+}
+
+async fn serve(flags: ServerFlags) -> Result<()> {
+    let mut stop = std::pin::pin!(told_to_stop());
+    let mut cluster = tokio::select! {
+        biased;
+        told = &mut stop => return told,
+        started = Cluster::start(cluster_config(&flags)?, Progress::quiet()) => started?,
+    };
+    let served = async {
+        write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no master")?)?;
+        let mut manifests = Manifests::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
+        let follow = async {
+            manifests.apply_changed().await;
+            println!("{READY_LINE}");
+            manifests.follow().await
+        };
+        tokio::select! {
+            never = follow => match never {},
+            error = cluster.failed() => Err(error),
+            told = stop => told,
+        }
+    };
+    let served = served.await;
+    cluster.stop().await;
+    served
+}
+
+fn cluster_config(flags: &ServerFlags) -> Result<ClusterConfig> {
+    let is_disabled = |component: &str| flags.disable.iter().any(|name| name == component);
+    let mut config = ClusterConfig {
+        data_dir: Some(rooted(DATA_DIR)),
+        bind: flags.bind_address,
+        port: flags.https_listen_port,
+        node_ip: flags.node_ip.or_else(default_route_address).unwrap_or(Ipv4Addr::LOCALHOST),
+        ..ClusterConfig::default()
+    };
+    config.security.tls_sans.clone_from(&flags.tls_san);
+    config.gateway.is_disabled = is_disabled("traefik");
+    let disabled = COMPONENTS.into_iter().filter(|(component, _)| is_disabled(component));
+    config.overrides.controllers =
+        disabled.fold("*".to_owned(), |list, (_, name)| format!("{list},-{name}")).parse()?;
+    Ok(config)
+}
+
+/// The address that a container engine forwards ports to. Connecting a datagram socket sends nothing.
+fn default_route_address() -> Option<Ipv4Addr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+/// Everything in it is called `default`: Testcontainers for Java selects that context.
+fn write_kubeconfig(flags: &ServerFlags, server: &Server) -> Result<()> {
+    let credential = &server.pki().issue(&CertRequest::client("system:admin", Some("system:masters")))?;
+    let (ca_pem, name) = (server.pki().ca_pem(), "default");
+    let text = coracle_pki::kubeconfig(&Kubeconfig {
+        server: server.url(),
+        ca_pem,
+        credential,
+        cluster: name,
+        user: name,
+    });
+    let path = flags.write_kubeconfig.clone().unwrap_or_else(|| rooted(KUBECONFIG));
+    let written = fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))
+        .and_then(|()| write_private(&path, &text))
+        .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(flags.write_kubeconfig_mode)));
+    written.with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn rooted(path: &str) -> PathBuf {
+    let root = std::env::var_os("CORACLE_K3S_ROOT").filter(|root| !root.is_empty());
+    root.map_or_else(|| PathBuf::from("/"), PathBuf::from).join(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn testcontainers_means_k3s_and_nobody_else_does() {
+        let rows = [
+            ("server --disable=traefik --tls-san=localhost", true),
+            ("server --disable traefik --tls-san=localhost", true),
+            ("server --no-deploy=traefik --tls-san=localhost", true),
+            ("server --tls-san=localhost", false),
+            ("server --disable-gateway", false),
+            ("run app.wasm -- --disable", false),
+        ];
+        for (line, expected) in rows {
+            assert_eq!(
+                is_meant(&line.split(' ').map(OsString::from).collect::<Vec<_>>()),
+                expected,
+                "{line}"
+            );
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! `--oidc-*` and `--anonymous-auth`, said as the `AuthenticationConfiguration` that replaces them.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::read;
+
+/// An issuer of tokens.
+#[derive(Debug, Default, Args)]
+#[command(next_help_heading = "OpenID Connect")]
+pub(super) struct OidcFlags {
+    /// The issuer.
+    #[arg(long = "oidc-issuer-url", value_name = "URL", requires = "client_id")]
+    #[arg(conflicts_with = "authentication_config")]
+    issuer_url: Option<String>,
+    /// The audience that its tokens must have.
+    #[arg(long = "oidc-client-id", value_name = "ID", requires = "issuer_url")]
+    client_id: Option<String>,
+    /// Authority of its certificate.
+    #[arg(long = "oidc-ca-file", value_name = "FILE", requires = "issuer_url")]
+    ca_file: Option<PathBuf>,
+    /// The claim with the user's name [default: sub].
+    #[arg(long = "oidc-username-claim", value_name = "CLAIM", requires = "issuer_url")]
+    username_claim: Option<String>,
+    /// What is put before it; - is nothing [default: the issuer and #, except before an email].
+    #[arg(long = "oidc-username-prefix", value_name = "TEXT", requires = "issuer_url")]
+    username_prefix: Option<String>,
+    /// The claim with the user's groups.
+    #[arg(long = "oidc-groups-claim", value_name = "CLAIM", requires = "issuer_url")]
+    groups_claim: Option<String>,
+    /// What is put before each.
+    #[arg(long = "oidc-groups-prefix", value_name = "TEXT", requires = "issuer_url")]
+    groups_prefix: Option<String>,
+    /// A claim that tokens must have.
+    #[arg(long = "oidc-required-claim", value_name = "CLAIM=VALUE", requires = "issuer_url")]
+    required_claims: Vec<String>,
+}
+
+/// Adds what the flags say to the text of `--authentication-config`, whose own word on anonymous requests stands.
+/// Health stays open to all: envtest waits for it without credentials.
+pub(super) fn configuration(
+    configured: Option<&str>,
+    oidc: &OidcFlags,
+    allows_anonymous: bool,
+) -> Result<String> {
+    let mut configuration: Value = match configured {
+        Some(text) => serde_saphyr::from_str(text).context("--authentication-config")?,
+        None => json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration"}),
+    };
+    ensure!(configuration.is_object(), "--authentication-config holds no object");
+    if let Some(url) = &oidc.issuer_url {
+        configuration["jwt"] = json!([oidc.authenticator(url)?]);
+    }
+    if !allows_anonymous && configuration["anonymous"].is_null() {
+        let paths = ["/healthz", "/livez", "/readyz"].map(|path| json!({ "path": path }));
+        configuration["anonymous"] = json!({"enabled": true, "conditions": paths});
+    }
+    Ok(configuration.to_string())
+}
+
+impl OidcFlags {
+    fn authenticator(&self, url: &str) -> Result<Value> {
+        let claim = self.username_claim.as_deref().unwrap_or("sub");
+        let prefix = match self.username_prefix.as_deref().unwrap_or_default() {
+            "" if claim != "email" => format!("{url}#"),
+            "-" => String::new(),
+            prefix => prefix.to_owned(),
+        };
+        let mut mappings = json!({"username": {"claim": claim, "prefix": prefix}});
+        if let Some(claim) = &self.groups_claim {
+            mappings["groups"] =
+                json!({"claim": claim, "prefix": self.groups_prefix.as_deref().unwrap_or_default()});
+        }
+        let rule = |required: &String| {
+            let (claim, value) =
+                required.split_once('=').context("--oidc-required-claim is not CLAIM=VALUE")?;
+            Ok(json!({"claim": claim, "requiredValue": value}))
+        };
+        let authority = self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default();
+        Ok(json!({
+            "issuer": {"url": url, "audiences": [self.client_id], "certificateAuthority": authority},
+            "claimMappings": mappings,
+            "claimValidationRules": self.required_claims.iter().map(rule).collect::<Result<Vec<_>>>()?,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_get_the_prefix_that_kube_apiserver_gives_them() {
+        let rows = [
+            (None, None, "https://i#"),
+            (Some("email"), None, ""),
+            (Some("name"), Some("-"), ""),
+            (Some("email"), Some("oidc:"), "oidc:"),
+        ];
+        for (claim, prefix, expected) in rows {
+            let (username_claim, username_prefix) = (claim.map(str::to_owned), prefix.map(str::to_owned));
+            let flags = OidcFlags { username_claim, username_prefix, ..OidcFlags::default() };
+            assert_eq!(
+                flags.authenticator("https://i").unwrap()["claimMappings"]["username"]["prefix"],
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_decides_about_anonymous_requests() {
+        let anonymous = |file, allows| {
+            let text = configuration(file, &OidcFlags::default(), allows).unwrap();
+            serde_json::from_str::<Value>(&text).unwrap()["anonymous"].take()
+        };
+        assert_eq!(anonymous(None, true), Value::Null);
+        assert_eq!(anonymous(Some("jwt: []"), false)["conditions"][0]["path"], "/healthz");
+        assert_eq!(anonymous(Some("anonymous: {enabled: false}"), false), json!({"enabled": false}));
+    }
+}

@@ -1,0 +1,134 @@
+//! `kube-apiserver`, as envtest starts it: an API server over an etcd, with controllers and nodes only if the
+//! environment asks for them.
+//!
+//! envtest's certificate names the loopback address alone, and its authority is in no file, so pods could not verify
+//! it. Hence there are two listeners: `--secure-port` with envtest's certificate, and one on a free port of loopback
+//! with the cluster's own, through which pods and nodes come.
+
+mod authentication;
+mod flags;
+mod ignored;
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_pki::tls::{self, Identity};
+use coracle_pki::{CertRequest, Credential, Pki, Usage};
+use tokio::net::TcpListener;
+
+use super::told_to_stop_or_orphaned;
+use crate::cluster::{Cluster, ClusterConfig};
+use crate::commands::block_on;
+use crate::datadir::{make_private, write_private};
+use crate::loopback::LoopbackBlock;
+use crate::progress::Progress;
+use crate::server::SERVICE_CIDR;
+use flags::Flags;
+
+/// Most nodes, as for `coracle up`.
+const NODES_MAX: u16 = 100;
+/// Without these a node gets no addresses for pods, and stays tainted.
+const CONTROLLERS_OF_NODES: &str = "node-ipam,node-lifecycle";
+
+pub(super) fn run(arguments: &[OsString]) -> Result<()> {
+    let stop = told_to_stop_or_orphaned();
+    let (flags, mut ignored) = ignored::IGNORED.parse::<Flags>(arguments);
+    flags.start_logging();
+    if flags.allow_privileged == Some(false) {
+        ignored.add("allow-privileged");
+    }
+    ignored.log();
+    block_on(serve(flags, stop))
+}
+
+async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut config = cluster_config(&flags)?;
+    let addresses = (config.agents > 0).then(LoopbackBlock::reserve).transpose()?;
+    config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
+    let (client_ca_pem, terms) = (config.overrides.client_ca_pem.clone(), config.security.tls());
+    // Bound now and served last: envtest's probe waits in the queue until all is ready.
+    let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
+        .await
+        .with_context(|| format!("cannot listen on port {} of {}", flags.secure_port, flags.bind_address))?;
+    let mut stop = std::pin::pin!(stop);
+    let mut cluster = tokio::select! {
+        biased;
+        told = &mut stop => return told,
+        started = Cluster::start(config, Progress::quiet()) => started?,
+    };
+    let served = async {
+        let server = cluster.servers().first().context("the cluster has no master")?;
+        let identity =
+            Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
+        let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());
+        let tls = tls::server_as(&identity, Some(&authorities), &terms).context("--client-ca-file")?;
+        println!("API server: https://{}", listener.local_addr()?);
+        // It ends with the API server.
+        tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
+        tokio::select! {
+            error = cluster.failed() => Err(error),
+            told = stop => told,
+        }
+    };
+    let served = served.await;
+    cluster.stop().await;
+    served
+}
+
+fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let nodes = variable("CORACLE_NODES").map_or(Some(0), |number| number.parse().ok());
+    let nodes = nodes.filter(|nodes| *nodes <= NODES_MAX);
+    let nodes = nodes.with_context(|| format!("CORACLE_NODES is no number from 0 to {NODES_MAX}"))?;
+    let controllers = match (variable("CORACLE_CONTROLLERS"), nodes) {
+        (list, 0) => list.unwrap_or_default(),
+        (None, _) => "*".to_owned(),
+        (Some(list), _) => format!("{list},{CONTROLLERS_OF_NODES}"),
+    };
+    let mut config = ClusterConfig {
+        ephemeral: true,
+        port: 0,
+        agents: nodes,
+        datastore: Some(flags.datastore()),
+        security: flags.security()?,
+        overrides: flags.overrides()?,
+        ..ClusterConfig::default()
+    };
+    config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
+    config.overrides.has_nodes = nodes > 0;
+    // It would install the kinds of the Gateway API, of which a test may bring another version.
+    config.gateway.is_disabled = true;
+    if nodes > 0 {
+        ensure!(
+            config.overrides.service_cidr.network() == SERVICE_CIDR.network(),
+            "with CORACLE_NODES, --service-cluster-ip-range must begin at {}",
+            SERVICE_CIDR.network()
+        );
+    }
+    Ok(config)
+}
+
+/// The certificate of `--secure-port`. Where there is none, one is made and kept with its authority after it, so that
+/// clients can trust the file, as with kube-apiserver.
+fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
+    let cert = flags.tls_cert_file.clone().unwrap_or_else(|| flags.cert_dir.join("apiserver.crt"));
+    let key = flags.tls_private_key_file.clone().unwrap_or_else(|| flags.cert_dir.join("apiserver.key"));
+    if flags.tls_cert_file.is_some() || cert.exists() {
+        return Ok(Credential { cert_pem: read(&cert)?, key_pem: read(&key)? });
+    }
+    let sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), flags.bind_address.to_string()];
+    let mut made =
+        pki.issue(&CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server })?;
+    made.cert_pem.push_str(pki.ca_pem());
+    make_private(&flags.cert_dir).context("--cert-dir")?;
+    for (path, text) in [(&key, &made.key_pem), (&cert, &made.cert_pem)] {
+        write_private(path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(made)
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}

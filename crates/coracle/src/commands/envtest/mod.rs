@@ -1,0 +1,63 @@
+//! `coracle envtest`: hands this program to envtest under the names of its servers. What it does under those is in
+//! [`super::drop_in`].
+
+mod serve;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::block_on;
+use crate::cli::{EnvtestArgs, EnvtestCommand};
+
+/// A name that envtest looks for, and the program that is meant.
+type Asset = (&'static str, PathBuf);
+
+pub(super) fn run(arguments: EnvtestArgs) -> Result<()> {
+    match arguments.command {
+        EnvtestCommand::Assets { dir } => {
+            fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+            let dir = dir.canonicalize()?;
+            for (name, program) in assets(arguments.kubectl, Some(&dir))? {
+                link(&program, &dir.join(name))?;
+            }
+            println!("{}", dir.display());
+            Ok(())
+        }
+        EnvtestCommand::Serve { port, versions } => {
+            block_on(serve::run(&assets(arguments.kubectl, None)?, port, versions))
+        }
+    }
+}
+
+/// The servers, and kubectl if there is one outside `dir`.
+fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
+    let own = std::env::current_exe().context("this program cannot find its own file")?;
+    let mut assets = vec![("etcd", own.clone()), ("kube-apiserver", own)];
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path)
+        .filter(|folder| dir.is_none() || folder.canonicalize().ok().as_deref() != dir);
+    match kubectl.or_else(|| on_path.map(|folder| folder.join("kubectl")).find(|file| file.is_file())) {
+        Some(kubectl) => {
+            ensure!(kubectl.is_file(), "{} is no file", kubectl.display());
+            // Links are not followed: version managers tell by the name which program is meant.
+            assets.push(("kubectl", std::path::absolute(kubectl)?));
+        }
+        None => tracing::warn!("there is no kubectl on PATH; only tests that run it miss it"),
+    }
+    Ok(assets)
+}
+
+/// Makes or replaces a link, in one step: tests of another package may be starting through it.
+fn link(program: &Path, link: &Path) -> Result<()> {
+    if link.canonicalize().is_ok_and(|there| program.canonicalize().is_ok_and(|program| program == there)) {
+        return Ok(());
+    }
+    if link.exists() && !link.is_symlink() {
+        bail!("{} is there and is no link; remove it or choose another directory", link.display());
+    }
+    let new = link.with_extension(std::process::id().to_string());
+    let linked = std::os::unix::fs::symlink(program, &new).and_then(|()| fs::rename(&new, link));
+    linked.with_context(|| format!("cannot make {}", link.display()))
+}

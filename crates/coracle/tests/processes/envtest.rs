@@ -1,0 +1,356 @@
+//! The program as `etcd` and `kube-apiserver`, with the files and command lines of controller-runtime's envtest
+//! (v0.24). Only the ports differ: envtest guesses free ones, these tests let the system choose.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::ensure;
+use coracle_pki::{CertRequest, Pki, Usage};
+use coracle_testkit::{eventually, pod_is_ready, tool};
+use http::Method;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Patch, PatchParams};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha512};
+
+use crate::{Process, coracle, failure, output, started};
+
+const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
+    --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 --unsafe-no-fsync=true";
+const API_SERVER: &str = "--allow-privileged=true --authorization-mode=RBAC --bind-address=127.0.0.1 --cert-dir=DIR \
+    --client-ca-file=DIR/client-cert-auth-ca.crt --disable-admission-plugins=ServiceAccount --etcd-servers=ETCD \
+    --secure-port=0 --service-account-issuer=https://127.0.0.1:0/ --service-account-key-file=DIR/sa-signer.crt \
+    --service-account-signing-key-file=DIR/sa-signer.key --service-cluster-ip-range=10.0.0.0/24";
+const DEFAULT: &str = "/api/v1/namespaces/default";
+
+/// What envtest prepares: assets, and three authorities of its own.
+struct Environment {
+    dir: tempfile::TempDir,
+    assets: PathBuf,
+    serving_ca_pem: String,
+    clients: Pki,
+}
+
+/// The two servers.
+struct ControlPlane {
+    api_server: Process,
+    etcd: Process,
+    etcd_url: String,
+    url: String,
+}
+
+impl Environment {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let assets =
+            output(dir.path(), &["envtest", "assets", dir.path().join("bin").to_str().unwrap()]).into();
+        let [serving, clients, accounts] = [(); 3].map(|()| Pki::load_or_create(None).unwrap());
+        let sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+        let shown = serving
+            .issue(&CertRequest { cn: "localhost".into(), org: None, sans, usage: Usage::Server })
+            .unwrap();
+        let (signer_certificate, signer_key) = accounts.keys().ca;
+        for (name, text) in [
+            ("apiserver.crt", shown.cert_pem),
+            ("apiserver.key", shown.key_pem),
+            ("client-cert-auth-ca.crt", clients.ca_pem().to_owned()),
+            ("sa-signer.crt", signer_certificate),
+            ("sa-signer.key", signer_key),
+        ] {
+            fs::write(dir.path().join(name), text).unwrap();
+        }
+        Self { dir, assets, serving_ca_pem: serving.ca_pem().to_owned(), clients }
+    }
+
+    fn arguments(&self, line: &str) -> Vec<String> {
+        line.split(' ').map(|word| word.replace("DIR", self.dir.path().to_str().unwrap())).collect()
+    }
+
+    fn command(&self, program: &str, line: &str) -> Command {
+        let mut command = Command::new(self.assets.join(program));
+        // What a killed server leaves goes away with the test's directory.
+        command.args(self.arguments(line)).env("TMPDIR", self.dir.path()).env_remove("RUST_LOG");
+        command.env_remove("CORACLE_CONTROLLERS").env_remove("CORACLE_NODES");
+        command
+    }
+
+    fn start(&self, line: &str, variables: &[(&str, &str)]) -> ControlPlane {
+        let (etcd, etcd_url) = started(self.command("etcd", ETCD), "etcd API: ");
+        let mut command = self.command("kube-apiserver", &line.replace("ETCD", &etcd_url));
+        command.envs(variables.iter().copied()).stderr(File::create(self.dir.path().join("log")).unwrap());
+        let (api_server, url) = started(command, "API server: ");
+        ControlPlane { api_server, etcd, etcd_url, url }
+    }
+
+    /// A client with the `user` entry of a kubeconfig.
+    async fn client(&self, plane: &ControlPlane, user: Value) -> kube::Client {
+        let cluster =
+            json!({"server": plane.url, "certificate-authority-data": base64(&self.serving_ca_pem)});
+        let config = json!({"current-context": "c", "clusters": [{"name": "c", "cluster": cluster}],
+            "users": [{"name": "u", "user": user}], "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}]});
+        let file = self.dir.path().join("kubeconfig");
+        fs::write(&file, config.to_string()).unwrap();
+        coracle_client::remote(&file, "test").await.unwrap()
+    }
+
+    /// As envtest's `AddUser`.
+    async fn user(&self, plane: &ControlPlane, name: &str, group: &str) -> kube::Client {
+        let issued = self.clients.issue(&CertRequest::client(name, Some(group))).unwrap();
+        let user = json!({"client-certificate-data": base64(&issued.cert_pem), "client-key-data": base64(&issued.key_pem)});
+        self.client(plane, user).await
+    }
+}
+
+impl ControlPlane {
+    /// As envtest stops them.
+    fn stop(self) {
+        for mut process in [self.api_server, self.etcd] {
+            kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
+            assert!(process.0.wait().unwrap().success());
+        }
+    }
+}
+
+fn base64(text: &str) -> String {
+    base64::Engine::encode(&base64::engine::general_purpose::STANDARD, text)
+}
+
+/// The answer, where text is a string; or the status code.
+async fn ask(client: &kube::Client, method: Method, path: &str, body: Value) -> Result<Value, u16> {
+    let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+    let request =
+        http::Request::builder().method(method).uri(path).header("content-type", "application/json");
+    match client.request_text(request.body(body).unwrap()).await {
+        Ok(text) => Ok(serde_json::from_str(&text).unwrap_or(Value::String(text))),
+        Err(kube::Error::Api(status)) => Err(status.code),
+        Err(error) => panic!("{path}: {error}"),
+    }
+}
+
+async fn get(client: &kube::Client, path: &str) -> Result<Value, u16> {
+    ask(client, Method::GET, path, Value::Null).await
+}
+
+async fn post(client: &kube::Client, path: &str, object: Value) -> Value {
+    ask(client, Method::POST, path, object).await.unwrap()
+}
+
+async fn gone(client: &kube::Client, path: &str) {
+    let is_gone = || async { Ok(ensure!(get(client, path).await == Err(404))) };
+    eventually(path, is_gone).await.unwrap();
+}
+
+fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    list["items"].as_array().unwrap().iter().map(|item| item["metadata"]["name"].as_str().unwrap()).collect()
+}
+
+fn claim() -> Value {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
+    json!({"metadata": {"name": "c"}, "spec": spec})
+}
+
+#[test]
+fn help_lists_the_flags_that_envtest_looks_for() {
+    let environment = Environment::new();
+    let lists = |program, flag: &str| {
+        let help = environment.command(program, "--help").output().unwrap();
+        assert!(help.status.success());
+        String::from_utf8(help.stdout).unwrap().lines().any(|line| line.trim_start().starts_with(flag))
+    };
+    assert!(lists("etcd", "--unsafe-no-fsync"));
+    assert!(lists("kube-apiserver", "--secure-port") && !lists("kube-apiserver", "--insecure-port"));
+    let refused =
+        environment.command("kube-apiserver", &format!("{API_SERVER} --no-such-flag")).output().unwrap();
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("--no-such-flag"));
+}
+
+#[tokio::test]
+async fn the_servers_take_envtests_command_lines_and_keys() {
+    let environment = Environment::new();
+    let plane = environment.start(API_SERVER, &[]);
+    let mut probe = std::net::TcpStream::connect(plane.etcd_url.trim_start_matches("http://")).unwrap();
+    probe.write_all(b"GET /health HTTP/1.1\r\nHost: etcd\r\n\r\n").unwrap();
+    let health = std::io::read_to_string(probe).unwrap();
+    assert!(health.starts_with("HTTP/1.1 200") && health.contains(r#""health":"true""#), "{health}");
+    let anonymous = environment.client(&plane, json!({})).await;
+    assert_eq!(
+        (get(&anonymous, "/healthz").await, get(&anonymous, DEFAULT).await),
+        (Ok("ok".into()), Err(403))
+    );
+
+    let admin = environment.user(&plane, "admin", "system:masters").await;
+    assert!(get(&admin, DEFAULT).await.is_ok());
+    assert_eq!(get(&environment.user(&plane, "eve", "guests").await, DEFAULT).await, Err(403));
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "nginx"}]}});
+    assert_eq!(
+        post(&admin, &format!("{DEFAULT}/pods"), pod).await["spec"]["serviceAccountName"],
+        Value::Null
+    );
+    let claim = post(&admin, &format!("{DEFAULT}/persistentvolumeclaims"), claim()).await;
+    assert_eq!(claim["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
+    post(&admin, &format!("{DEFAULT}/serviceaccounts"), named("robot")).await;
+    let token = post(&admin, &format!("{DEFAULT}/serviceaccounts/robot/token"), json!({"spec": {}})).await;
+    plane.stop();
+
+    // The same directories again: objects and tokens are as they were.
+    let plane = environment.start(API_SERVER, &[]);
+    let robot = environment.client(&plane, json!({"token": token["status"]["token"]})).await;
+    let review = post(&robot, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await;
+    assert_eq!(review["status"]["userInfo"]["username"], "system:serviceaccount:default:robot");
+    // No controller has added anything.
+    let admin = environment.user(&plane, "admin", "system:masters").await;
+    assert_eq!(names(&get(&admin, "/api/v1/serviceaccounts").await.unwrap()), ["robot"]);
+    assert_eq!(names(&get(&admin, "/api/v1/services").await.unwrap()), ["kubernetes"]);
+    assert_eq!(fs::read_to_string(environment.dir.path().join("log")).unwrap(), "");
+    plane.stop();
+}
+
+#[tokio::test]
+async fn further_flags_are_honoured_or_named_once() {
+    let mut environment = Environment::new();
+    let line = "--etcd-servers ETCD --secure-port=0 --cert-dir=DIR/new --client-ca-file=DIR/client-cert-auth-ca.crt \
+        --service-cluster-ip-range=10.96.0.0/12 --disable-admission-plugins=StorageObjectInUseProtection,ResourceQuota \
+        --feature-gates=A=true --profiling --feature-gates B=false --oidc-issuer-url=https://127.0.0.1:1 --oidc-client-id=c";
+    let plane = environment.start(line, &[]);
+    environment.serving_ca_pem =
+        fs::read_to_string(environment.dir.path().join("new/apiserver.crt")).unwrap();
+    let log = fs::read_to_string(environment.dir.path().join("log")).unwrap();
+    assert!(log.contains("no effect in Coracle: --feature-gates, --profiling\n"), "{log}");
+    assert_eq!(log.matches("--feature-gates").count(), 1, "{log}");
+
+    // Without a mode all is allowed, but not to anybody.
+    let anonymous = environment.client(&plane, json!({})).await;
+    assert_eq!(
+        (get(&anonymous, "/healthz").await, get(&anonymous, DEFAULT).await),
+        (Ok("ok".into()), Err(401))
+    );
+    let eve = environment.user(&plane, "eve", "guests").await;
+    assert_eq!(
+        get(&eve, &format!("{DEFAULT}/services/kubernetes")).await.unwrap()["spec"]["clusterIP"],
+        "10.96.0.1"
+    );
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"persistentvolumeclaims": "0"}}});
+    post(&eve, &format!("{DEFAULT}/resourcequotas"), quota).await;
+    let claim = post(&eve, &format!("{DEFAULT}/persistentvolumeclaims"), claim()).await;
+    assert_eq!(claim["metadata"]["finalizers"], Value::Null);
+    plane.stop();
+}
+
+#[tokio::test]
+async fn the_controllers_of_a_list_run_and_no_others() {
+    let environment = Environment::new();
+    let plane =
+        environment.start(API_SERVER, &[("CORACLE_CONTROLLERS", "garbagecollector,namespace-controller")]);
+    let admin = environment.user(&plane, "admin", "system:masters").await;
+    let maps = "/api/v1/namespaces/n/configmaps";
+    post(&admin, "/api/v1/namespaces", named("n")).await;
+    let uid = post(&admin, maps, named("owner")).await["metadata"]["uid"].take();
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
+    post(&admin, maps, json!({"metadata": {"name": "owned", "ownerReferences": [owner]}})).await;
+    ask(&admin, Method::DELETE, &format!("{maps}/owner"), Value::Null).await.unwrap();
+    gone(&admin, &format!("{maps}/owned")).await;
+    ask(&admin, Method::DELETE, "/api/v1/namespaces/n", Value::Null).await.unwrap();
+    gone(&admin, "/api/v1/namespaces/n").await;
+    assert_eq!(get(&admin, &format!("{DEFAULT}/serviceaccounts/default")).await, Err(404));
+    plane.stop();
+
+    let mut mistaken = environment.command("kube-apiserver", API_SERVER);
+    let refused = mistaken.env("CORACLE_CONTROLLERS", "deploymnt").output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(r#"no controller "deploymnt""#), "{refused:?}");
+}
+
+#[tokio::test]
+async fn nodes_run_the_pods_of_a_deployment() {
+    let environment = Environment::new();
+    let plane = environment.start(API_SERVER, &[("CORACLE_NODES", "2")]);
+    let admin = environment.user(&plane, "admin", "system:masters").await;
+    assert_eq!(names(&get(&admin, "/api/v1/nodes").await.unwrap()), ["node-1", "node-2"]);
+    let manifest = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/hello.yaml");
+    for document in coracle::manifest::read(&manifest).unwrap() {
+        coracle::manifest::apply(&admin, &document).await.unwrap();
+    }
+    // As controller-runtime applies it: without a name.
+    let scale =
+        Patch::Apply(json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": {"replicas": 4}}));
+    let deployments = kube::Api::<Deployment>::default_namespaced(admin.clone());
+    deployments.patch_scale("hello", &PatchParams::apply("test").force(), &scale).await.unwrap();
+    let pods = kube::Api::<Pod>::default_namespaced(admin);
+    let ready = || async {
+        let all = pods.list(&kube::api::ListParams::default()).await?.items;
+        Ok(ensure!(all.iter().filter(|pod| pod_is_ready(pod)).count() == 4, "{all:?}"))
+    };
+    eventually("four pods", ready).await.unwrap();
+    plane.stop();
+}
+
+#[test]
+fn a_server_ends_when_the_test_that_started_it_is_killed() {
+    let environment = Environment::new();
+    let (_etcd, url) = started(environment.command("etcd", ETCD), "etcd API: ");
+    let other_etcd = ETCD.replace("DIR/etcd", "DIR/other");
+    for (program, line) in [("etcd", other_etcd), ("kube-apiserver", API_SERVER.replace("ETCD", &url))] {
+        let mut test = Command::new("sh");
+        test.args(["-c", r#""$@" & wait"#, "sh"])
+            .arg(environment.assets.join(program))
+            .args(environment.arguments(&line));
+        let mut test = Process(test.stdout(Stdio::piped()).spawn().unwrap());
+        let mut printed = BufReader::new(test.0.stdout.take().unwrap());
+        assert_ne!(printed.read_line(&mut String::new()).unwrap(), 0);
+        drop(test);
+        // The server has the pipe's other end as long as it lives.
+        let (ended, end) = std::sync::mpsc::channel();
+        std::thread::spawn(move || ended.send(printed.read_to_end(&mut Vec::new())));
+        end.recv_timeout(crate::LIMIT).unwrap().unwrap();
+    }
+}
+
+#[test]
+fn assets_replace_links_and_never_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bin, kubectl) = (dir.path().join("bin"), dir.path().join("my-kubectl"));
+    fs::write(&kubectl, "mine").unwrap();
+    let arguments = ["envtest", "assets", bin.to_str().unwrap(), "--kubectl", kubectl.to_str().unwrap()];
+    output(dir.path(), &arguments[..3]);
+    output(dir.path(), &arguments);
+    assert_eq!(fs::read_link(bin.join("kubectl")).unwrap(), kubectl);
+    fs::remove_file(bin.join("etcd")).unwrap();
+    fs::write(bin.join("etcd"), "the real one").unwrap();
+    assert!(failure(dir.path(), &arguments).contains("is no link"));
+    assert_eq!(fs::read_to_string(bin.join("etcd")).unwrap(), "the real one");
+}
+
+#[test]
+fn the_index_leads_to_an_archive_of_regular_files_with_its_hash() {
+    let Some(curl) = tool("curl") else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let fetch =
+        |url: &str| Command::new(&curl).args(["-fsS", "--noproxy", "*", url]).output().unwrap().stdout;
+    let serve = coracle(
+        dir.path(),
+        &["envtest", "serve", "--as-version", "1.33", "--kubectl", curl.to_str().unwrap()],
+    );
+    let (_server, url) = started(serve, "");
+    let index: Value = serde_json::from_slice(&fetch(&url)).unwrap();
+    let (name, entry) = index["releases"]["v1.36.0"].as_object().unwrap().iter().next().unwrap();
+    assert!(name.starts_with("envtest-v1.36.0-") && name.ends_with("64.tar.gz"), "{name}");
+    assert_eq!(&index["releases"]["v1.33.0"][name.replace("36", "33")], entry);
+
+    let archive = fetch(entry["selfLink"].as_str().unwrap());
+    assert_eq!(entry["hash"], hex::encode(Sha512::digest(&archive)));
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(&archive[..]));
+    let own = fs::metadata(env!("CARGO_BIN_EXE_coracle")).unwrap().len();
+    let files = archive.entries().unwrap().map(|file| {
+        let file = file.unwrap();
+        assert!(file.header().entry_type().is_file() && file.header().mode().unwrap() == 0o755);
+        format!("{} {}", file.path().unwrap().file_name().unwrap().display(), file.size() == own)
+    });
+    assert_eq!(files.collect::<Vec<_>>(), ["etcd true", "kube-apiserver true", "kubectl false"]);
+}
