@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use http::Request;
 use http::request::Parts;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -13,6 +13,7 @@ use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
+use crate::cluster::Cluster;
 use crate::outside::serve;
 
 /// What the extension server says: what it has, and who asks for it.

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coracle_pki::tokens::{Claims, TokenSpec};
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use http::header::{AUTHORIZATION, HOST, ORIGIN, UPGRADE};
 use http::{HeaderName, Request};
 use http_body_util::BodyExt as _;
@@ -19,6 +19,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+use crate::cluster::Cluster;
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 

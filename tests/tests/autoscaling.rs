@@ -1,10 +1,12 @@
 //! Workloads that grow with what their pods use.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::Api;
+
+use crate::cluster::Cluster;
 
 /// Pods that always use more than they ask for.
 const BUSY: &str = "apiVersion: apps/v1

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_plan::gateway::issuance::account_name;
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -18,6 +18,7 @@ use rustls::ClientConfig;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
+use crate::cluster::Cluster;
 use crate::gateway_api::{address, answers, apply, fetch, web};
 
 /// An Ingress to `web` for a host, whose Secret has the Ingress' name.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
@@ -11,6 +11,7 @@ use kube::Api;
 use kube::api::ListParams;
 use serde_json::json;
 
+use crate::cluster::Cluster;
 use crate::fake_nodes::{has, pod_has};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

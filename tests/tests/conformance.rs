@@ -4,13 +4,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use http::Request;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
 
 const AGNHOST: &str = "example.test/agnhost:1";
 const SAMPLE_APISERVER: &str = "example.test/sample-apiserver:1";

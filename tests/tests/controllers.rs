@@ -1,7 +1,7 @@
 //! Workload controllers, garbage collection and namespaces, with real pods.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, ServiceAccount};
@@ -9,6 +9,8 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 fn deployment(replicas: u32, message: &str) -> String {
     format!(

@@ -10,10 +10,11 @@ mod step;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::Cluster;
 use futures::StreamExt as _;
 
 use server::Server;
+
+use crate::cluster::Cluster;
 
 const CONVERSATIONS: &str = concat!(env!("CORACLE_ROOT"), "tests/conversations");
 /// Conversations that are replayed at once.

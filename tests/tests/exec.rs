@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::{Cluster, eventually, python_client, tool};
+use coracle_testkit::{eventually, python_client, tool};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
@@ -14,6 +14,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
+use crate::cluster::Cluster;
 use crate::kubectl::versions;
 use crate::registry::{Archive, CONFIG, LAYER, tar};
 

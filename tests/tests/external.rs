@@ -5,13 +5,15 @@
 mod etcd;
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually, pod_is_ready};
+use coracle_testkit::{eventually, pod_is_ready};
 use etcd::Etcd;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
 use kube::{Api, Client};
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 const HELLO: &str = include_str!("../../wasm-samples/hello.yaml");
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
 use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
 
 /// Waits until the object at a path of the API has these values.
 pub(crate) async fn has(cluster: &Cluster, path: &str, values: &[(&str, Value)]) -> Result<Value> {

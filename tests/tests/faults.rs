@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use coracle::controls::{ActiveFaults, Fault, RequestFault, RequestMatch};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use serde_json::json;
 
+use crate::cluster::Cluster;
 use crate::fake_nodes::{has, pod_has};
 
 fn only(resource: &str) -> RequestMatch {

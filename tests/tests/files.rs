@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::{Cluster, tool};
+use coracle_testkit::tool;
 use serde_json::json;
 
+use crate::cluster::Cluster;
 use crate::registry::{Archive, CONFIG, LAYER, tar};
 
 const IMAGE: &str = "example.test/app:v1";

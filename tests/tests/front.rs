@@ -1,9 +1,11 @@
 //! The front of the API server: answers to HEAD, and the way through its proxy.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
+
+use crate::cluster::Cluster;
 
 const WEB: &str = "
 apiVersion: v1

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
 use coracle_plan::gateway::nodes::GatewayNode;
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::cluster::Cluster;
 
 const GROUP: &str = "/apis/gateway.networking.k8s.io/v1";
 

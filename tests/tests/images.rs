@@ -1,10 +1,12 @@
 //! Images that users bring: loading, running by name, and refusing what cannot run.
 
 use anyhow::{Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::{ListParams, LogParams};
+
+use crate::cluster::Cluster;
 
 const CLI: &[u8] = include_bytes!("../../wasm-samples/prebuilt/cli.wasm");
 

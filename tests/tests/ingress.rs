@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context as _, Result, ensure};
 use coracle::controls::{Fault, RequestFault, RequestMatch};
 use coracle_pki::{CertRequest, Pki, Usage};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -19,6 +19,8 @@ use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::cluster::Cluster;
 
 const HOST: &str = "hello.test";
 

@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use tokio::sync::Mutex;
+
+use crate::cluster::Cluster;
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
 /// Where the long session and the manifests that it names are.

@@ -1,10 +1,12 @@
 //! What a node does with a pod: environment, volumes, probes, restarts, statuses, logs.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
+
+use crate::cluster::Cluster;
 
 fn cli(name: &str, args: &str, extra: &str) -> String {
     format!(

@@ -1,10 +1,11 @@
 //! Input that is too much, or nonsense: a clear 4xx, and the server lives on.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::Cluster;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, PostParams};
 use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
 
 async fn refused(client: &kube::Client, path: &str, body: Vec<u8>, wanted: u16) -> Result<()> {
     let request = http_request(path, body)?;

@@ -3,10 +3,12 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 use tokio::net::{TcpListener, UdpSocket};
+
+use crate::cluster::Cluster;
 
 const PORT: u16 = 18_080;
 

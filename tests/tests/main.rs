@@ -5,6 +5,7 @@ mod attacks;
 mod autoscaling;
 mod certificates;
 mod clock;
+mod cluster;
 mod conformance;
 mod controllers;
 mod conversations;

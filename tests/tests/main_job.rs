@@ -1,7 +1,7 @@
 //! The main job: a manifest is applied, a wasm pod behind a Service answers on a node port.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 
@@ -89,3 +89,5 @@ async fn two_clusters_of_one_machine_do_not_collide() -> Result<()> {
 }
 
 use std::future::IntoFuture as _;
+
+use crate::cluster::Cluster;

@@ -1,11 +1,13 @@
 //! Services: from a guest by name, from the host by node port, on and off the pod's node.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::{ListParams, LogParams};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::cluster::Cluster;
 
 const WEB: &str = "apiVersion: v1
 kind: Pod

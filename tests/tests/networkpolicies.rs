@@ -1,10 +1,12 @@
 //! NetworkPolicies: who reaches a web server, from its own node and from another.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::api::DeleteParams;
+
+use crate::cluster::Cluster;
 
 const WEB: &str = "apiVersion: v1
 kind: Namespace

@@ -1,12 +1,14 @@
 //! Admission policies that are WebAssembly components.
 
 use anyhow::{Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 fn pod(image: &str) -> Result<Pod> {
     Ok(serde_json::from_value(json!({"metadata": {"generateName": "p-"},

@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use kube::client::Body;
 use serde_json::Value;
+
+use crate::cluster::Cluster;
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const OPENAPI_ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";

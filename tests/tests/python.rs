@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use anyhow::Result;
-use coracle_testkit::{Cluster, python_client};
+use coracle_testkit::python_client;
+
+use crate::cluster::Cluster;
 
 const SCRIPTS: &str = concat!(env!("CORACLE_ROOT"), "tests/python");
 

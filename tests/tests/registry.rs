@@ -11,13 +11,15 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_images::{
     ClusterRegistry, Credentials, Digest, Progress, PullError, Puller, RegistryError, Store,
 };
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use docker::{DockerRegistry, USER};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::{ListParams, LogParams};
 use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
 
 const CLI: &[u8] = include_bytes!("../../wasm-samples/prebuilt/cli.wasm");
 const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");

@@ -1,9 +1,10 @@
 //! The reset of a namespace.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
+use crate::cluster::Cluster;
 use crate::fake_nodes::{has, pod_has};
 
 const CONTENT: &str = "apiVersion: v1

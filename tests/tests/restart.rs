@@ -1,11 +1,13 @@
 //! State on disk: what was acknowledged is there after a restart, and pods run again.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::Api;
 use kube::api::PostParams;
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 const HELLO: &str = include_str!("../../wasm-samples/hello.yaml");
 

@@ -2,13 +2,15 @@
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_plan::scale_to_zero::Activation;
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, LogParams};
 use tokio::net::TcpStream;
+
+use crate::cluster::Cluster;
 
 const SERVICE: &str = "apiVersion: v1
 kind: Service

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 fn pod(name: &str, extra: &str) -> String {
     format!(

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_pki::{CertRequest, Pki, Usage, tls};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use http::Request;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -15,6 +15,7 @@ use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use crate::cluster::Cluster;
 use crate::outside::serve;
 
 async fn curl(cluster: &Cluster, arguments: &[&str]) -> Result<Option<(u16, String)>> {

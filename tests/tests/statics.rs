@@ -1,10 +1,12 @@
 //! Static pods: what a file of the node describes runs, and the API server shows it.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::DeleteParams;
+
+use crate::cluster::Cluster;
 
 fn manifest(message: &str) -> String {
     format!(

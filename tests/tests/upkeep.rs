@@ -1,9 +1,11 @@
 //! What the cluster keeps itself comes back after somebody has deleted it.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{Cluster, eventually};
+use coracle_testkit::eventually;
 use http::Request;
 use serde_json::Value;
+
+use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_cluster_keeps_comes_back() -> Result<()> {

@@ -1,9 +1,11 @@
 //! What nodes and pods use: the kubelet's numbers, and `metrics.k8s.io` with `kubectl top` on them.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use http::Request;
 use serde_json::Value;
+
+use crate::cluster::Cluster;
 
 const SPIN: &str = "apiVersion: v1
 kind: Pod

@@ -1,12 +1,13 @@
 //! Reads and watches as clients rely on them.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::Cluster;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::json;
+
+use crate::cluster::Cluster;
 
 fn map(name: &str, label: &str) -> ConfigMap {
     serde_json::from_value(json!({"metadata": {"name": name, "labels": {"l": label}}, "data": {"k": "v"}}))

@@ -4,13 +4,15 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_testkit::{Cluster, eventually, tool};
+use coracle_testkit::{eventually, tool};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::Api;
 use kube::api::{DeleteParams, EvictParams, ListParams};
+
+use crate::cluster::Cluster;
 
 /// A workload of the hello sample; `kind` and its own fields differ.
 fn hello(kind: &str, fields: &str, message: &str) -> String {

@@ -56,7 +56,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-corpus", &[]),
     ("coracle-fake-api", &[]),
     ("coracle", &["*"]),
-    ("coracle-testkit", &["*"]),
+    ("coracle-testkit", &[]),
     ("e2e", &["*"]),
     ("xtask", &[]),
 ];

@@ -9,6 +9,7 @@ mod envtest;
 mod failover;
 mod k3s;
 mod languages;
+mod libraries;
 mod masters;
 mod pytest;
 mod run;

@@ -1,4 +1,5 @@
-//! [`Cluster`]: starting, using and stopping a cluster in a test.
+//! [`Cluster`]: a cluster inside the test's process, whose parts and settings a test can reach. Users' tests start the
+//! program instead, with `coracle_testkit::Cluster`.
 
 use std::future::{Future, IntoFuture};
 use std::net::Ipv4Addr;
@@ -14,11 +15,10 @@ use coracle::progress::Progress;
 use coracle::store::Datastore;
 use coracle_kubelet::Settings;
 use coracle_plan::kubelet::image_gc::Policy;
+use coracle_testkit::{eventually, pod_is_ready};
 use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use kube::Api;
 use kube::api::ListParams;
-
-use crate::wait::{eventually, pod_is_ready};
 
 /// What a cluster is to be; awaiting it starts it.
 #[derive(Debug, Clone)]
@@ -50,13 +50,6 @@ impl Builder {
     pub fn fake_nodes(mut self, count: u16, spec: &str) -> Result<Self> {
         (self.config.fake_nodes, self.config.fake_spec) = (count, spec.parse()?);
         Ok(self)
-    }
-
-    /// Starts from a snapshot that [`Cluster::controls`] or `coracle snapshot` has taken.
-    #[must_use]
-    pub fn snapshot(mut self, dir: &Path) -> Self {
-        self.config.snapshot = Some(dir.to_owned());
-        self
     }
 
     /// How many masters; 1 by default.

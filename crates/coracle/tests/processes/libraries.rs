@@ -1,0 +1,67 @@
+//! The libraries for tests in Rust and Go, with the program that was just built.
+
+use std::process::Command;
+
+use coracle_testkit::{Cluster, eventually, skip, tool};
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
+const ROOT: &str = env!("CORACLE_ROOT");
+
+/// Starts a cluster and waits until a loaded image answers at a node port that is the same for all.
+async fn serving() -> Cluster {
+    let service = format!("{ROOT}/sdk/go/testdata/service.yaml");
+    let cluster = Cluster::start().program(PROGRAM).agents(2).manifest(service).await.unwrap();
+    cluster.load_image(format!("{ROOT}/wasm-samples/prebuilt/hello.wasm"), Some("app:v1")).await.unwrap();
+    let pod = json!({"metadata": {"name": "app", "labels": {"app": "app"}},
+        "spec": {"containers": [{"name": "app", "image": "app:v1", "imagePullPolicy": "Never"}]}});
+    let pods = kube::Api::<Pod>::default_namespaced(cluster.client());
+    pods.create(&kube::api::PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    let answers = || async {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let mut stream = tokio::net::TcpStream::connect((cluster.node_ips()[1], 30_080)).await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: app\r\n\r\n").await?;
+        let mut head = [0; 12];
+        stream.read_exact(&mut head).await?;
+        Ok(anyhow::ensure!(&head == b"HTTP/1.1 200"))
+    };
+    eventually("the node port", answers).await.unwrap();
+    cluster
+}
+
+#[tokio::test]
+async fn rust_clusters_run_pods_side_by_side_and_are_gone_when_dropped() {
+    let (one, other) = tokio::join!(serving(), serving());
+    assert_ne!(one.node_ips(), other.node_ips());
+    let refused = one.load_image("missing.wasm", Some("a:v1")).await.unwrap_err();
+    assert!(refused.to_string().contains("missing.wasm"), "{refused}");
+    let (dir, url) = (one.data_dir().to_owned(), one.config().cluster_url.to_string());
+    assert!(std::fs::read_to_string(one.kubeconfig()).unwrap().contains(url.trim_end_matches('/')));
+    drop(one);
+    assert!(!dir.exists() && other.data_dir().exists());
+}
+
+#[tokio::test]
+async fn rust_clusters_say_why_they_do_not_start() {
+    let refused = Cluster::start().program(PROGRAM).manifest("missing.yaml").await.unwrap_err();
+    assert!(refused.to_string().contains("missing.yaml"), "{refused}");
+    let refused = Cluster::start().program("/no/such/program").await.unwrap_err();
+    assert!(refused.to_string().contains("CORACLE_BIN"), "{refused}");
+}
+
+/// `CORACLE_GOPATH` is a GOPATH with client-go, so that no module is downloaded; `.ci/run` makes one.
+#[test]
+fn the_go_module_passes_its_tests() {
+    let Some(go) = tool("go") else { return };
+    let Some(path) = std::env::var_os("CORACLE_GOPATH") else {
+        return skip("client-go", "CORACLE_GOPATH is not set");
+    };
+    let mut test = Command::new(go);
+    // One compiler at a time: other tests run beside it.
+    test.args(["test", "-count=1", "-p=1", "-vet=off", "."]).current_dir(format!("{ROOT}/sdk/go"));
+    test.env("GOPATH", path).env("GO111MODULE", "off").env("CGO_ENABLED", "0").env("CORACLE_BIN", PROGRAM);
+    let output = test.output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.starts_with("ok"), "{printed}");
+}

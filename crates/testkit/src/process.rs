@@ -1,0 +1,257 @@
+//! [`Cluster`]: one process of `coracle up`, which lives as long as a pipe to it is open. The system closes that
+//! pipe for a test that is killed, so nothing is left behind then either.
+
+use std::ffi::OsString;
+use std::future::{Future, IntoFuture};
+use std::io::{BufRead as _, BufReader, Read};
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde::Deserialize;
+
+/// How long a cluster may take to start; then that is an error.
+const START_LIMIT: Duration = Duration::from_secs(60);
+/// How long it may take to stop; then it is killed.
+const STOP_LIMIT: Duration = Duration::from_secs(30);
+/// How much of its log is kept, in bytes; older lines are dropped.
+const LOG_BYTES_MAX: usize = 64 * 1024;
+
+/// What a cluster is to be; awaiting it starts it.
+#[derive(Debug, Clone)]
+#[must_use = "await it to start the cluster"]
+pub struct Builder {
+    program: PathBuf,
+    arguments: Vec<OsString>,
+}
+
+impl Builder {
+    /// How many nodes; 1 by default, 0 for a control plane alone.
+    pub fn agents(self, agents: u16) -> Self {
+        self.arg(format!("--agents={agents}"))
+    }
+
+    /// Applies a file before the cluster is handed over.
+    pub fn manifest(self, path: impl AsRef<Path>) -> Self {
+        self.arg("--filename").arg(path.as_ref())
+    }
+
+    /// Adds an argument of `coracle up`.
+    pub fn arg(mut self, argument: impl Into<OsString>) -> Self {
+        self.arguments.push(argument.into());
+        self
+    }
+
+    /// The program to start, in place of `$CORACLE_BIN` or `coracle` on `PATH`.
+    pub fn program(self, path: impl Into<PathBuf>) -> Self {
+        Self { program: path.into(), ..self }
+    }
+
+    async fn start(self) -> Result<Cluster> {
+        let mut command = Command::new(&self.program);
+        command.args([
+            "up",
+            "--ephemeral",
+            "--port=0",
+            "--node-ip=auto",
+            "--exit-with-stdin",
+            "--output=json",
+        ]);
+        let spawned = Process::spawn(command.args(&self.arguments));
+        let (mut process, line) = spawned.with_context(|| {
+            format!(
+                "{} does not start: install Coracle, or name the program by CORACLE_BIN",
+                self.program.display()
+            )
+        })?;
+        let Ok(Ok(line)) = tokio::time::timeout(START_LIMIT, line).await else {
+            process.stop();
+            return Err(anyhow!("the cluster did not become ready:\n{}", process.log.text()));
+        };
+        let ready: Ready =
+            serde_json::from_str(&line).with_context(|| format!("the cluster printed {line:?}"))?;
+        let kubeconfig = Kubeconfig::read_from(&ready.kubeconfig)?;
+        let mut config =
+            kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        // A proxy of the environment cannot reach this machine's loopback.
+        config.proxy_url = None;
+        Ok(Cluster { client: config.clone().try_into()?, config, program: self.program, ready, process })
+    }
+}
+
+impl IntoFuture for Builder {
+    type Output = Result<Cluster>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Result<Cluster>> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.start())
+    }
+}
+
+/// A running cluster. Dropping it stops it, and blocks until its process and directory are gone; in a test that
+/// panics it prints the cluster's log.
+pub struct Cluster {
+    client: kube::Client,
+    config: kube::Config,
+    program: PathBuf,
+    ready: Ready,
+    process: Process,
+}
+
+/// The line that a ready cluster prints.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Ready {
+    kubeconfig: PathBuf,
+    data_dir: PathBuf,
+    #[serde(rename = "nodeIPs")]
+    node_ips: Vec<IpAddr>,
+}
+
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Cluster").field(&self.ready).finish_non_exhaustive()
+    }
+}
+
+impl Cluster {
+    /// Describes a cluster of one node; await it to start it.
+    pub fn start() -> Builder {
+        let program = std::env::var_os("CORACLE_BIN").filter(|program| !program.is_empty());
+        Builder { program: program.unwrap_or_else(|| "coracle".into()).into(), arguments: Vec::new() }
+    }
+
+    /// A client with all rights.
+    #[must_use]
+    pub fn client(&self) -> kube::Client {
+        self.client.clone()
+    }
+
+    /// What that client is made of.
+    #[must_use]
+    pub fn config(&self) -> &kube::Config {
+        &self.config
+    }
+
+    /// Path of a kubeconfig with all rights, for kubectl and Helm.
+    #[must_use]
+    pub fn kubeconfig(&self) -> &Path {
+        &self.ready.kubeconfig
+    }
+
+    /// The addresses at which node ports are open.
+    #[must_use]
+    pub fn node_ips(&self) -> &[IpAddr] {
+        &self.ready.node_ips
+    }
+
+    /// The cluster's temporary directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.ready.data_dir
+    }
+
+    /// The end of what the cluster has logged.
+    #[must_use]
+    pub fn log(&self) -> String {
+        self.process.log.text()
+    }
+
+    /// Makes a `.wasm` file an image that every node has. An archive of images needs no name.
+    ///
+    /// # Errors
+    /// When the file is neither, or the name is malformed.
+    pub async fn load_image(&self, file: impl AsRef<Path>, name: Option<&str>) -> Result<()> {
+        let mut command = tokio::process::Command::new(&self.program);
+        command
+            .args(["image", "load", "--data-dir"])
+            .arg(self.data_dir())
+            .arg("--")
+            .arg(file.as_ref())
+            .args(name);
+        let output = command.output().await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(())
+    }
+}
+
+/// Its output is read by threads, not tasks: a drop must be able to wait for its end in any runtime.
+struct Process {
+    child: Child,
+    log: Log,
+    /// Nothing is sent; it is disconnected when the process has closed its output.
+    ended: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Process {
+    /// The process, and the first line that it will print.
+    fn spawn(command: &mut Command) -> Result<(Self, tokio::sync::oneshot::Receiver<String>)> {
+        // A signal for the test's process group must leave the cluster time to remove its directory.
+        command.process_group(0);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("it has no output")?;
+        let ((first, line), (alive, ended)) = (tokio::sync::oneshot::channel(), mpsc::channel());
+        let log = Log::default();
+        let (of_stdout, of_stderr) = (log.clone(), log.clone());
+        std::thread::spawn(move || {
+            let mut stdout = BufReader::new(stdout);
+            let line = stdout.by_ref().lines().next().and_then(Result::ok);
+            // Whoever has given up waiting stops the process. Without a line the sender is dropped, which says so.
+            let _ = line.map(|line| first.send(line));
+            of_stdout.follow(stdout);
+        });
+        std::thread::spawn(move || {
+            of_stderr.follow(stderr);
+            drop(alive);
+        });
+        Ok((Self { child, log, ended: Mutex::new(ended) }, line))
+    }
+
+    fn stop(&mut self) {
+        drop(self.child.stdin.take());
+        let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
+        // Both fail only for a process that is gone.
+        if ended.recv_timeout(STOP_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let _ = self.child.kill();
+        }
+        let _ = self.child.wait();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.stop();
+        let log = self.log.text();
+        if std::thread::panicking() && !log.is_empty() {
+            eprintln!("log of the cluster:\n{log}");
+        }
+    }
+}
+
+/// The last [`LOG_BYTES_MAX`] bytes of a process's output.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Log {
+    fn follow(&self, mut output: impl Read) {
+        let mut chunk = [0; 4096];
+        while let Ok(count @ 1..) = output.read(&mut chunk) {
+            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            kept.extend_from_slice(&chunk[..count]);
+            let excess = kept.len().saturating_sub(LOG_BYTES_MAX);
+            kept.drain(..excess);
+        }
+    }
+
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+    }
+}

@@ -1,0 +1,223 @@
+// Package coracletest gives a test a Kubernetes cluster of its own, with controllers and with nodes that run
+// WebAssembly pods.
+//
+//	func TestOperator(t *testing.T) {
+//		t.Parallel()
+//		cluster := coracletest.Start(t, coracletest.WithManifests("testdata/crds.yaml"))
+//		client := kubernetes.NewForConfigOrDie(cluster.Config)
+//		...
+//	}
+//
+// A cluster is one process of the program coracle, which is found by $CORACLE_BIN or on PATH. It has ports and
+// loopback addresses of its own, and ends with the test's process even if that is killed.
+package coracletest
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+)
+
+const (
+	// startTimeout is how long Start waits for a cluster before the test fails.
+	startTimeout = time.Minute
+	// stopTimeout is how long a cluster may take to stop before it is killed.
+	stopTimeout = 30 * time.Second
+	// logBytesMax is how much of a cluster's log is kept; older lines are dropped.
+	logBytesMax = 64 << 10
+)
+
+// Cluster is a running cluster.
+type Cluster struct {
+	// Config has all rights, and no limit on requests per second.
+	Config *rest.Config `json:"-"`
+	// Kubeconfig is the path of a file that says the same, for kubectl and Helm.
+	Kubeconfig string `json:"kubeconfig"`
+	// DataDir is the cluster's temporary directory.
+	DataDir string `json:"dataDir"`
+	// NodeIPs are the addresses at which node ports are open.
+	NodeIPs []string `json:"nodeIPs"`
+
+	process *exec.Cmd
+	// stdin is never written: the cluster ends when it is closed, which the system does for a killed test.
+	stdin    io.Closer
+	log      tail
+	stopOnce sync.Once
+	stopErr  error
+}
+
+// Option changes what cluster is started.
+type Option func(arguments []string) []string
+
+// WithAgents sets the number of nodes: 1 by default, 0 for a control plane alone.
+func WithAgents(agents int) Option {
+	return WithArgs("--agents", strconv.Itoa(agents))
+}
+
+// WithManifests applies files before the cluster is handed over.
+func WithManifests(paths ...string) Option {
+	return func(arguments []string) []string {
+		for _, path := range paths {
+			arguments = append(arguments, "--filename="+path)
+		}
+		return arguments
+	}
+}
+
+// WithArgs adds flags of "coracle up".
+func WithArgs(flags ...string) Option {
+	return func(arguments []string) []string { return append(arguments, flags...) }
+}
+
+// Start starts a cluster that is stopped when the test ends. If the test has failed, the cluster's log is shown.
+func Start(t testing.TB, options ...Option) *Cluster {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	cluster, err := New(ctx, options...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := cluster.Stop(); err != nil {
+			t.Error(err)
+		} else if log := cluster.Log(); t.Failed() && log != "" {
+			t.Logf("log of the cluster:\n%s", log)
+		}
+	})
+	return cluster
+}
+
+// New starts a cluster that the caller stops, such as one that TestMain shares. ctx bounds only the start.
+func New(ctx context.Context, options ...Option) (*Cluster, error) {
+	arguments := []string{"up", "--ephemeral", "--port=0", "--node-ip=auto", "--exit-with-stdin", "--output=json"}
+	for _, option := range options {
+		arguments = option(arguments)
+	}
+	program := os.Getenv("CORACLE_BIN")
+	if program == "" {
+		program = "coracle"
+	}
+	cluster := &Cluster{process: exec.Command(program, arguments...)}
+	stdout, err := cluster.spawn()
+	if err != nil {
+		return nil, fmt.Errorf("coracle does not start (install it, or name it by CORACLE_BIN): %w", err)
+	}
+	if err := cluster.awaitReady(ctx, stdout); err != nil {
+		// Why it stopped is in the log, which is whole only after this.
+		_ = cluster.Stop()
+		return nil, fmt.Errorf("the cluster did not become ready: %w\n%s", err, cluster.Log())
+	}
+	return cluster, nil
+}
+
+// LoadImage makes a .wasm file an image that every node has. An archive of images needs no name.
+func (c *Cluster) LoadImage(path, name string) error {
+	arguments := []string{"image", "--data-dir", c.DataDir, "load", "--", path}
+	if name != "" {
+		arguments = append(arguments, name)
+	}
+	if output, err := exec.Command(c.process.Path, arguments...).CombinedOutput(); err != nil {
+		return fmt.Errorf("loading %s: %w\n%s", path, err, output)
+	}
+	return nil
+}
+
+// Log returns the end of what the cluster has logged.
+func (c *Cluster) Log() string {
+	return c.log.String()
+}
+
+// Stop returns when the cluster's process and directory are gone. It may be called again.
+func (c *Cluster) Stop() error {
+	c.stopOnce.Do(func() {
+		_ = c.stdin.Close()
+		kill := time.AfterFunc(stopTimeout, func() { _ = c.process.Process.Kill() })
+		defer kill.Stop()
+		if err := c.process.Wait(); err != nil {
+			c.stopErr = fmt.Errorf("the cluster ended badly: %w\n%s", err, c.Log())
+			// One that was killed could not do it.
+			_ = os.RemoveAll(c.DataDir)
+		}
+	})
+	return c.stopErr
+}
+
+func (c *Cluster) spawn() (stdout io.Reader, err error) {
+	// A signal for the test's process group must leave the cluster time to remove its directory.
+	c.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	c.process.Stderr = &c.log
+	if c.stdin, err = c.process.StdinPipe(); err != nil {
+		return nil, err
+	}
+	if stdout, err = c.process.StdoutPipe(); err != nil {
+		return nil, err
+	}
+	return stdout, c.process.Start()
+}
+
+// awaitReady reads the one line of JSON that a ready cluster prints.
+func (c *Cluster) awaitReady(ctx context.Context, stdout io.Reader) error {
+	lines := make(chan []byte, 1)
+	go func() {
+		reader := bufio.NewReader(stdout)
+		line, _ := reader.ReadBytes('\n')
+		lines <- line
+		// Flags such as --audit-log-path=- print more.
+		_, _ = io.Copy(&c.log, reader)
+	}()
+	var line []byte
+	select {
+	case line = <-lines:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if len(line) == 0 {
+		return fmt.Errorf("%s ended", c.process.Path)
+	}
+	if err := json.Unmarshal(line, c); err != nil {
+		return fmt.Errorf("%s printed %q: %w", c.process.Path, line, err)
+	}
+	config, err := clientcmd.BuildConfigFromFlags("", c.Kubeconfig)
+	if err != nil {
+		return err
+	}
+	// client-go's default of five requests a second would be most of a test's time.
+	config.QPS = -1
+	c.Config = config
+	return nil
+}
+
+// tail keeps the last logBytesMax bytes that were written to it.
+type tail struct {
+	mutex sync.Mutex
+	bytes []byte
+}
+
+func (t *tail) Write(more []byte) (int, error) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	t.bytes = append(t.bytes, more...)
+	if excess := len(t.bytes) - logBytesMax; excess > 0 {
+		t.bytes = t.bytes[excess:]
+	}
+	return len(more), nil
+}
+
+func (t *tail) String() string {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	return string(t.bytes)
+}
