@@ -30,7 +30,7 @@ SOURCE_SUFFIXES = (".rs", ".py", ".sh", ".toml", ".json", ".yml", ".yaml")
 
 PREFACE = """\
 Coracle contains the following crates, as well as Rust's standard library (MIT OR Apache-2.0).
-The source of each is at https://crates.io/crates/NAME/VERSION. Their licence texts follow the list.
+`cargo info NAME@VERSION` fetches the source of each. Their licence texts follow the list.
 """
 
 

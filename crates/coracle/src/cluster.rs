@@ -10,6 +10,7 @@ use coracle_client::ApiServers;
 use coracle_clock::Clock;
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
+use coracle_plan::kubelet::eviction;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all, select_all};
 use ipnet::Ipv4Net;
@@ -105,12 +106,15 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// An ephemeral cluster keeps its images unless told otherwise: the disks of CI are often nearly full, and an image
-    /// that was loaded cannot be pulled again.
+    /// An ephemeral cluster keeps its images and pods on a full disk unless told otherwise: those of CI often have but
+    /// a few percent left, and an image that was loaded cannot be pulled again.
     fn node_settings(&self) -> Settings {
         let mut settings = self.node.clone();
         if self.ephemeral && settings.image_gc == Settings::default().image_gc {
             settings.image_gc.high_percent = 100;
+        }
+        if self.ephemeral && settings.eviction.thresholds == eviction::Policy::default().thresholds {
+            settings.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::Memory);
         }
         settings
     }

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use coracle_network::NodePortStates;
@@ -22,6 +23,9 @@ use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::server::Server;
 use crate::store::Datastore;
+
+/// How long an ephemeral cluster that is told to stop may go on starting; then it is dropped as it is.
+const START_PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(arguments: Up) -> Result<()> {
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
@@ -68,9 +72,16 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
             ended = end_of_stdin(), if arguments.exit_with_stdin => ended,
         }
     });
+    let mut start = Box::pin(Cluster::start(config, progress));
     let mut cluster = tokio::select! {
-        started = Cluster::start(config, progress) => started?,
-        told = &mut stop => return told,
+        started = &mut start => started?,
+        told = &mut stop => {
+            // Nodes that have begun would write into the temporary directory while it is removed.
+            if arguments.ephemeral && let Ok(Ok(cluster)) = tokio::time::timeout(START_PATIENCE, start).await {
+                cluster.stop().await;
+            }
+            return told;
+        }
     };
     let (client, node_ports) = (cluster.admin_client(), cluster.node_ports());
     let ready = match arguments.output {

@@ -103,8 +103,7 @@ impl Endpoints {
     /// since a node's endpoints die together.
     pub(super) fn pick_after(&self, failures: &Failures, turn: usize) -> Option<&Arc<Endpoint>> {
         let (before, after) = self.usable.split_at(turn.checked_rem(self.usable.len())?);
-        let left =
-            after.iter().chain(before).filter(|it| failures.refused.iter().all(|other| other.id != it.id));
+        let left = after.iter().chain(before).filter(|it| !failures.has_refused(it));
         left.min_by_key(|endpoint| {
             let failed = || failures.refused.iter().chain(&failures.broken);
             let is_near = !endpoint.node.is_empty() && failed().any(|it| it.node == endpoint.node);
@@ -120,6 +119,12 @@ pub(crate) struct Failures {
     pub(crate) refused: Vec<Arc<Endpoint>>,
     /// A connection ended without an answer, which an idle one may do at any time.
     pub(crate) broken: Vec<Arc<Endpoint>>,
+}
+
+impl Failures {
+    pub(super) fn has_refused(&self, endpoint: &Endpoint) -> bool {
+        self.refused.iter().any(|it| it.id == endpoint.id)
+    }
 }
 
 impl Endpoint {

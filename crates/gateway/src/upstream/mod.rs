@@ -23,6 +23,9 @@ use crate::certificates::Certificates;
 use crate::io::BoxIo;
 use crate::network::Network;
 
+/// How often a request is sent to the endpoint of its session, which may have closed several idle connections at once.
+const STICKY_SENDS_MAX: usize = 3;
+
 /// Requests that one node holds for one port while a pod starts; further ones get 503.
 const WAITING_MAX: usize = 10_000;
 
@@ -137,14 +140,13 @@ impl Upstream {
         failures: &Failures,
     ) -> Option<Arc<Endpoint>> {
         let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
-        // A session stays with an endpoint that has only closed one idle connection.
-        let stays = failures.broken.len()
-            <= usize::from(preference.session.is_some() || endpoints.has_client_affinity);
-        if stays && failures.refused.is_empty() {
-            endpoints.pick(preference, turn).cloned()
-        } else {
-            endpoints.pick_after(failures, turn()).cloned()
-        }
+        let is_sticky = preference.session.is_some() || endpoints.has_client_affinity;
+        let is_first = failures.refused.is_empty() && failures.broken.is_empty();
+        let usual = (is_first || (is_sticky && failures.broken.len() < STICKY_SENDS_MAX))
+            .then(|| endpoints.pick(preference, turn))
+            .flatten();
+        let usual = usual.filter(|endpoint| !failures.has_refused(endpoint));
+        usual.or_else(|| endpoints.pick_after(failures, turn())).cloned()
     }
 
     /// Under which connections to an endpoint are kept. Those made with other certificates have another.

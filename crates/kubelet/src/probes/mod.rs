@@ -187,7 +187,7 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
     let timing = Timing::of(&target.probe);
     // After a jump of the clock every probe is called, also one whose initial delay has not passed.
     let early = prober.clock.until(timing.next_run(target.started_at, None));
-    if early > Duration::from_secs(1) {
+    if prober.clock.last_jump().is_some() && early > Duration::from_secs(1) {
         return prober.timers.set(key, early);
     }
     let outcome = attempt(prober, &key, &target, &timing).await;

@@ -158,13 +158,15 @@ impl<'a> Cycle<'a> {
 
     fn filter_all(&self, turn: &mut usize) -> FeasibleNodes<'a> {
         // Without preferences a pod looks for little but room, and a hundred nodes show enough of that.
-        let enough =
-            if self.pod.has_preferences() { compared_nodes(self.cluster.len()) } else { COMPARED_NODES_MIN };
+        let mut has_preferences = self.pod.has_preferences();
         let mut found = FeasibleNodes::default();
         let mut looked_at = 0;
         for node in self.cluster.nodes_from(*turn) {
             self.ask(node, &mut found);
             looked_at += 1;
+            has_preferences |= node.taints().iter().any(|taint| taint.effect == "PreferNoSchedule");
+            let enough =
+                if has_preferences { compared_nodes(self.cluster.len()) } else { COMPARED_NODES_MIN };
             if found.feasible.len() >= enough {
                 break;
             }
