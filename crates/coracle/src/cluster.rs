@@ -27,13 +27,14 @@ use crate::datadir::{DataDir, make_private};
 use crate::images::{open_ephemeral_images, open_images, puller, pulls};
 use crate::joining::NodeIdentity;
 use crate::masters::{Invitation, Masters, PeerAddress, Record};
-use crate::nodes::{RealNode, Switch, Switches, run_fake, run_real};
+use crate::nodes::{RealNode, run_fake, run_real};
 use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 use crate::server::{Server, ServerConfig, agent};
 use crate::snapshot::{Files, Snapshot};
 use crate::store::Datastore;
+use crate::switches::{Switch, Switches};
 use crate::tasks::{Tasks, stop_deadline};
 
 /// Fake nodes that start at a time. More would only wait in the API server, each with the memory of a request.

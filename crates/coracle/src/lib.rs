@@ -31,6 +31,7 @@ mod security;
 pub mod server;
 pub mod snapshot;
 pub mod store;
+mod switches;
 pub mod tasks;
 
 /// The machine's name, as Kubernetes accepts it for a node: lower case, and `localhost` where

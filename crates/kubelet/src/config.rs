@@ -17,7 +17,7 @@ use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};
 
-use crate::fake::FakeNode;
+use crate::fake_spec::NodeGroup;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 
@@ -171,6 +171,16 @@ impl Default for Config {
             fake: None,
         }
     }
+}
+
+/// What a kubelet is told about its fake node.
+#[derive(Clone)]
+pub struct FakeNode {
+    pub(crate) group: Arc<NodeGroup>,
+    pub(crate) pod_cidr: String,
+    pub(crate) recorder: coracle_client::events::Recorder,
+    /// Its Lease is renewed whole periods after this.
+    pub(crate) heartbeat_origin: tokio::time::Instant,
 }
 
 impl Config {

@@ -27,7 +27,7 @@
 //! | `disk` | how files are written and removed |
 //! | `checkpoint` | what is needed to run pods again without an API server |
 //! | `static_pods` | pods that files of the node describe |
-//! | `fake` | nodes whose runtime only pretends |
+//! | `fake`, `fake_spec` | nodes whose runtime only pretends |
 //! | `stats` | what containers and the machine use |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
@@ -47,6 +47,7 @@ mod error;
 mod events;
 mod eviction;
 mod fake;
+mod fake_spec;
 mod hooks;
 mod hosts_file;
 mod identity;
@@ -76,9 +77,10 @@ mod termination_message;
 mod timers;
 mod volumes;
 
-pub use config::{Config, InvalidReservation, Reserved, Settings};
+pub use config::{Config, FakeNode, InvalidReservation, Reserved, Settings};
 pub use error::Error;
-pub use fake::{FAKE_NODES_MAX, FakeNode, FakeNodes, FakeSpec, InvalidSpec, NodeGroup};
+pub use fake::{FAKE_NODES_MAX, FakeNodes};
+pub use fake_spec::{FakeSpec, InvalidSpec, NodeGroup};
 pub use image_pulls::ImagePulls;
 pub use informers::NodeInformers;
 pub use service::{Handle, Service};

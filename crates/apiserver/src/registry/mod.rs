@@ -74,7 +74,6 @@ use change::ObjectPart;
 #[cfg(test)]
 pub(crate) use reply::Pieces;
 pub use reply::{Frames, Reply};
-pub(crate) use reset::NamespaceReset;
 
 /// What the registry must know about the cluster.
 #[derive(Clone)]
@@ -111,12 +110,15 @@ impl std::fmt::Debug for Config {
     }
 }
 
+/// How long an Event is kept unless configured, in seconds.
+pub const EVENT_TTL_S: i64 = 3600;
+
 impl Default for Config {
     fn default() -> Self {
         Self {
             service_cidr: Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 0, 0, 0), 16),
             node_ports: 30_000..=32_767,
-            event_ttl_s: crate::server::config::EVENT_TTL_S,
+            event_ttl_s: EVENT_TTL_S,
             history_bytes_per_kind: 4 * 1024 * 1024,
             kubelet_tls: None,
             front_proxy: None,

@@ -4,46 +4,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_api::user::UserInfo;
 use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
-use futures::future::BoxFuture;
-use http::{Method, StatusCode};
-use serde_json::{Value, json};
 
 use crate::registry::Registry;
 use crate::registry::change::ATTEMPTS_MAX;
-use crate::server::Extension;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 
-/// Answers `POST {"namespace": NAME}`.
-pub(crate) struct NamespaceReset(pub(crate) Registry);
-
-impl Extension for NamespaceReset {
-    fn path(&self) -> &str {
-        crate::RESET_PATH
-    }
-
-    fn answer(
-        &self,
-        method: Method,
-        _: UserInfo,
-        body: Value,
-    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
-        Box::pin(async move {
-            if method != Method::POST {
-                return Err(Status::method_unknown());
-            }
-            self.0.reset(meta::text(&body, "namespace")).await?;
-            Ok((StatusCode::OK, json!({})))
-        })
-    }
-}
-
 impl Registry {
-    async fn reset(&self, namespace: &str) -> Result<(), Status> {
+    /// Empties a namespace.
+    pub(crate) async fn reset(&self, namespace: &str) -> Result<(), Status> {
         if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }

@@ -20,6 +20,7 @@ pub use crate::audit::{AuditConfig, LogConfig};
 pub use crate::authentication::Authentication;
 pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
+pub use crate::registry::EVENT_TTL_S;
 pub use crate::server::router::Access;
 pub use crate::storage::{Encryption, EncryptionError};
 
@@ -188,7 +189,5 @@ impl Default for Limits {
 
 /// How often the history of an external etcd is compacted, as by kube-apiserver.
 pub const COMPACT_EVERY: Duration = Duration::from_secs(300);
-/// How long an Event is kept unless configured, in seconds.
-pub const EVENT_TTL_S: i64 = 3600;
 /// Issuer of ServiceAccount tokens and default audience of the API server.
 pub const TOKEN_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

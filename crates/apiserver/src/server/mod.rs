@@ -21,6 +21,7 @@ mod health;
 mod listener;
 mod masters;
 mod rbac_informer;
+mod reset;
 mod router;
 mod service;
 mod zpages;

@@ -106,7 +106,7 @@ impl Service {
         );
         let audit = config.audit.clone().map(Audit::open).transpose()?;
         if config.faults.is_some() {
-            config.extensions.push(Arc::new(registry::NamespaceReset(registry.clone())));
+            config.extensions.push(Arc::new(super::reset::NamespaceReset(registry.clone())));
         }
         let config = Arc::new(config);
         let readiness = Readiness::new();

@@ -16,8 +16,8 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{ActiveFaults, CLOCK, FAULTS, Fault, Injected, SNAPSHOT, Taken, Time};
-use crate::nodes::{Switch, Switches};
 use crate::snapshot::{self, Snapshot};
+use crate::switches::{Switch, Switches};
 
 /// From so many fake nodes on the store keeps [`SHORT_HISTORY`] only. It is in memory, where five minutes of their
 /// Leases would take more than the nodes themselves.

@@ -6,7 +6,6 @@
 
 mod runtime;
 mod service;
-mod spec;
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -21,12 +20,12 @@ use coracle_plan::kubelet::stage::Stage;
 use kube::Client;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::{Config, FakeNode};
+use crate::fake_spec::{FakeSpec, NodeGroup};
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 use crate::service::Service;
 use runtime::FakeRuntime;
-pub use spec::{FakeSpec, InvalidSpec, NodeGroup};
 
 /// The most fake nodes of a cluster: so many ranges of 256 addresses has [`POD_ADDRESSES`].
 pub const FAKE_NODES_MAX: u16 = 1 << 14;
@@ -50,16 +49,6 @@ pub struct FakeNodes {
     recorder: Recorder,
     network: Channel,
     begun: Instant,
-}
-
-/// What a kubelet is told about its fake node.
-#[derive(Clone)]
-pub struct FakeNode {
-    pub(crate) group: Arc<NodeGroup>,
-    pub(crate) pod_cidr: String,
-    pub(crate) recorder: Recorder,
-    /// Its Lease is renewed whole periods after this.
-    pub(crate) heartbeat_origin: Instant,
 }
 
 impl FakeNodes {

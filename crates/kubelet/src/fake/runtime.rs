@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::spec;
 use crate::convert::{self, uid_of, uid_selector};
+use crate::fake_spec;
 
 /// Images that a node remembers; beyond, the oldest is pulled again when it is needed.
 const IMAGES_MAX: usize = 50;
@@ -285,7 +285,7 @@ impl FakeRuntime {
     }
 
     fn stage(&self, pod: &Pod, container: &str, attempt: u32) -> Result<Stage> {
-        let own = object::annotation(&pod.metadata, STAGES).map(spec::stages).transpose();
+        let own = object::annotation(&pod.metadata, STAGES).map(fake_spec::stages).transpose();
         let own = own.map_err(|error| Status::invalid_argument(format!("annotation {STAGES}: {error}")))?;
         Ok(stage::select(own.iter().flatten().chain(&*self.0.stages), pod, container, attempt))
     }

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::NodeSystemInfo;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::config::{Reserved, Settings};
-use crate::fake::NodeGroup;
+use crate::fake_spec::NodeGroup;
 
 /// What a node can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

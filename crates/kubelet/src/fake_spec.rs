@@ -96,7 +96,7 @@ impl FromStr for FakeSpec {
 }
 
 /// The stages of a pod's annotation.
-pub(super) fn stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
+pub(crate) fn stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
     let stages: Vec<Stage> = parse(text)?;
     stages.iter().try_for_each(Stage::validate)?;
     Ok(stages)

@@ -1,0 +1,113 @@
+//! The power switches of a cluster's nodes: a test turns them, and the nodes' tasks follow.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use coracle_clock::Clock;
+use jiff::Timestamp;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The power switches of all nodes, by name. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Switches(Arc<Mutex<HashMap<String, Switch>>>);
+
+/// Connects a node's task with those who switch it.
+#[derive(Debug, Clone)]
+pub(crate) struct Switch(Arc<watch::Sender<Power>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Power {
+    Starting,
+    /// Its kubelet has reported the node Ready.
+    On,
+    Dying,
+    Off {
+        since: Timestamp,
+    },
+}
+
+impl Switches {
+    /// The switch of a node that is about to start.
+    pub(crate) fn add(&self, name: String) -> Switch {
+        let switch = Switch(Arc::new(watch::Sender::new(Power::Starting)));
+        self.lock().insert(name, switch.clone());
+        switch
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Switch> {
+        self.lock().get(name).cloned()
+    }
+
+    /// The names of the nodes that are off, sorted.
+    pub(crate) fn off(&self) -> Vec<String> {
+        let all = self.lock();
+        let off =
+            all.iter().filter(|(_, switch)| matches!(*switch.0.borrow(), Power::Dying | Power::Off { .. }));
+        let mut names: Vec<String> = off.map(|(name, _)| name.clone()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// When a node would last have been heard of, had the clock run instead of jumping: one that is on would have
+    /// gone on renewing its Lease.
+    pub(crate) fn last_heard(&self, name: &str, heard_at: Timestamp, clock: &Clock) -> Timestamp {
+        match self.get(name).map(|switch| *switch.0.borrow()) {
+            None => heard_at,
+            Some(Power::Off { since }) => since,
+            Some(_) => clock.last_jump().map_or(heard_at, |jump| heard_at.max(jump)),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Switch>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Switch {
+    /// Returns when the node does nothing any more.
+    pub(crate) async fn turn_off(&self) {
+        self.change(|power| matches!(power, Power::Starting | Power::On), Power::Dying);
+        self.until(|power| power != Power::Dying).await;
+    }
+
+    /// Returns when the node is Ready, or was turned off again.
+    pub(crate) async fn turn_on(&self) {
+        self.until(|power| power != Power::Dying).await;
+        self.change(|power| matches!(power, Power::Off { .. }), Power::Starting);
+        self.started().await;
+    }
+
+    /// Waits until the node's start is over.
+    pub(crate) async fn started(&self) {
+        self.until(|power| power != Power::Starting).await;
+    }
+
+    /// Notes when the node is `ready`, and returns when it is to die.
+    pub(crate) async fn run(&self, ready: impl Future<Output = ()>) {
+        let noted = async {
+            ready.await;
+            self.change(|power| power == Power::Starting, Power::On);
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = noted => {}
+            () = self.until(|power| power == Power::Dying) => {}
+        }
+    }
+
+    /// Notes that the node is dead; whether it is to start again before `stop`.
+    pub(crate) async fn rest(&self, clock: &Clock, stop: &CancellationToken) -> bool {
+        self.0.send_replace(Power::Off { since: clock.now() });
+        stop.run_until_cancelled(self.until(|power| !matches!(power, Power::Off { .. }))).await.is_some()
+    }
+
+    fn change(&self, from: impl Fn(Power) -> bool, to: Power) {
+        self.0.send_if_modified(|power| from(*power) && std::mem::replace(power, to) != to);
+    }
+
+    async fn until(&self, holds: impl Fn(Power) -> bool) {
+        // The sender lives as long as `self`.
+        let _ = self.0.subscribe().wait_for(|power| holds(*power)).await;
+    }
+}
