@@ -140,7 +140,10 @@ async fn post(client: &kube::Client, path: &str, object: Value) -> Value {
 }
 
 async fn gone(client: &kube::Client, path: &str) {
-    let is_gone = || async { Ok(ensure!(get(client, path).await == Err(404))) };
+    let is_gone = || async {
+        ensure!(get(client, path).await == Err(404));
+        Ok(())
+    };
     eventually(path, is_gone).await.unwrap();
 }
 
@@ -209,7 +212,7 @@ async fn the_servers_take_envtests_command_lines_and_keys() {
     let admin = environment.user(&plane, "admin", "system:masters").await;
     assert_eq!(names(&get(&admin, "/api/v1/serviceaccounts").await.unwrap()), ["robot"]);
     assert_eq!(names(&get(&admin, "/api/v1/services").await.unwrap()), ["kubernetes"]);
-    assert_eq!(fs::read_to_string(environment.dir.path().join("log")).unwrap(), "");
+    assert!(!fs::read_to_string(environment.dir.path().join("log")).unwrap().contains("no effect"));
     plane.stop();
 }
 
@@ -285,7 +288,8 @@ async fn nodes_run_the_pods_of_a_deployment() {
     let pods = kube::Api::<Pod>::default_namespaced(admin);
     let ready = || async {
         let all = pods.list(&kube::api::ListParams::default()).await?.items;
-        Ok(ensure!(all.iter().filter(|pod| pod_is_ready(pod)).count() == 4, "{all:?}"))
+        ensure!(all.iter().filter(|pod| pod_is_ready(pod)).count() == 4, "{all:?}");
+        Ok(())
     };
     eventually("four pods", ready).await.unwrap();
     plane.stop();

@@ -90,7 +90,8 @@ async fn a_container_is_started_read_and_given_images_and_manifests() {
         ensure!(maps.get("first").await?.data.unwrap_or_default()["k"] == "other");
         Api::<ConfigMap>::namespaced(client.clone(), "late").get("early").await?;
         let pod = Api::<Pod>::default_namespaced(client.clone()).get("app").await?;
-        Ok(ensure!(pod_is_ready(&pod), "{:?}", pod.status))
+        ensure!(pod_is_ready(&pod), "{:?}", pod.status);
+        Ok(())
     };
     eventually("the manifests", applied).await.unwrap();
 }

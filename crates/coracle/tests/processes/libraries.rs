@@ -24,7 +24,8 @@ async fn serving() -> Cluster {
         stream.write_all(b"GET / HTTP/1.1\r\nHost: app\r\n\r\n").await?;
         let mut head = [0; 12];
         stream.read_exact(&mut head).await?;
-        Ok(anyhow::ensure!(&head == b"HTTP/1.1 200"))
+        anyhow::ensure!(&head == b"HTTP/1.1 200");
+        Ok(())
     };
     eventually("the node port", answers).await.unwrap();
     cluster
