@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use coracle::controls::{ActiveFaults, Fault, RequestFault, RequestMatch};
 use coracle_testkit::eventually;
 use futures::{StreamExt as _, TryStreamExt as _};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::Api;
-use kube::api::{ListParams, WatchEvent, WatchParams};
+use kube::api::{ListParams, PostParams, WatchEvent, WatchParams};
 use serde_json::json;
 
 use crate::cluster::Cluster;
@@ -119,11 +119,13 @@ webhooks:
 ";
     cluster.apply(webhook).await?;
     controls.inject(Fault::Webhook("guard.example.com".to_owned())).await?;
+    let secrets = Api::<Secret>::default_namespaced(cluster.client());
+    let secret: Secret = serde_json::from_value(json!({"metadata": {"generateName": "s-"}}))?;
     let refused = |why: &'static str| {
-        let cluster = &cluster;
+        let (secrets, secret) = (&secrets, &secret);
         eventually(why, move || async move {
-            let answer = cluster.apply("{apiVersion: v1, kind: Secret, metadata: {name: s}}").await;
-            ensure!(answer.as_ref().is_err_and(|error| format!("{error:#}").contains(why)), "{answer:?}");
+            let answer = secrets.create(&PostParams::default(), secret).await;
+            ensure!(answer.as_ref().is_err_and(|error| error.to_string().contains(why)), "{answer:?}");
             Ok(())
         })
     };

@@ -11,13 +11,11 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use redb::{
-    Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction,
-    backends::InMemoryBackend,
-};
+use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use crate::{
     fault::Fault,
+    memory::SparseMemory,
     trouble::{Of, Trouble},
 };
 
@@ -38,7 +36,7 @@ pub(crate) enum Source {
 impl Source {
     /// Memory that goes away with the database.
     pub(crate) fn memory() -> Self {
-        Self::Backend(Box::new(InMemoryBackend::new()))
+        Self::Backend(Box::new(SparseMemory::default()))
     }
 
     /// Opens it, or makes it; in that case, what is left to do when the database is whole.

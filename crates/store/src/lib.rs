@@ -216,6 +216,7 @@ mod fault;
 pub mod fuzz;
 mod kv;
 mod lessor;
+mod memory;
 mod mvcc;
 mod peer;
 mod raft;
