@@ -203,13 +203,17 @@ async fn what_a_command_has_started_ends_with_it() {
     };
     // Killed by its time limit, it takes along what it waits for.
     assert!(exec(&node, &id, &["sh", "-c", "sleep 1000 | cat"], 1).await.is_err());
-    let gone = async {
-        while count("sleep 1000").await != "0" {
-            tokio::task::yield_now().await;
-        }
+    let until = async |name: &str, expected: &str| {
+        let reached = async {
+            while count(name).await != expected {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(crate::support::PATIENCE, reached).await.expect(name);
     };
-    tokio::time::timeout(crate::support::PATIENCE, gone).await.unwrap();
+    until("sleep 1000", "0").await;
     // What it leaves in the background goes on.
     exec(&node, &id, &["sh", "-c", "sleep 2000 >/dev/null 2>&1 &"], 0).await.unwrap();
-    assert_eq!(count("sleep 2000").await, "1");
+    // The shell may have ended before its child has started the program.
+    until("sleep 2000", "1").await;
 }

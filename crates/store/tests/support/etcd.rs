@@ -7,9 +7,10 @@
 
 use std::{
     io::Write as _,
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
@@ -29,6 +30,15 @@ pub fn program() -> Option<PathBuf> {
         }
     }
     found
+}
+
+/// One of 12,000 to 19,999, which the system gives to nobody. It is not found by listening: a process that another
+/// test forks at that moment would keep the listener, and be taken for etcd.
+fn unused_port() -> u16 {
+    static COUNTER: AtomicU32 = AtomicU32::new(0);
+    let next = || std::process::id().wrapping_mul(101).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));
+    let mut ports = std::iter::repeat_with(|| u16::try_from(12_000 + next() % 8000).unwrap());
+    ports.find(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()).unwrap()
 }
 
 /// Files with which etcd serves TLS to clients that show a certificate.
@@ -67,16 +77,8 @@ impl Etcd {
     /// `members` of them, with further arguments.
     pub fn cluster(members: usize, tls: Option<TlsFiles>, more: &[&str]) -> Option<Self> {
         let program = program()?;
-        // All at once, so that no port is handed out twice.
-        let holders: Vec<TcpListener> =
-            (0..members * 2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let ports: Vec<u16> = holders.iter().map(|holder| holder.local_addr().unwrap().port()).collect();
-        drop(holders);
-        let members: Vec<Member> = ports
-            .chunks(2)
-            .enumerate()
-            .map(|(index, ports)| Member { name: format!("m{index}"), client: ports[0], peer: ports[1] })
-            .collect();
+        let member = |index| Member { name: format!("m{index}"), client: unused_port(), peer: unused_port() };
+        let members: Vec<Member> = (0..members).map(member).collect();
         let running = members.iter().map(|_| None).collect();
         let more = more.iter().map(|&argument| argument.to_owned()).collect();
         let dir = tempfile::tempdir().unwrap();
