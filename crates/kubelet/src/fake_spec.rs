@@ -59,6 +59,9 @@ pub enum InvalidSpec {
         "capacity {0} is neither cpu, memory, ephemeral-storage nor an extended resource, or has no valid amount"
     )]
     Capacity(String),
+    /// A taint has no effect that exists.
+    #[error("the effect of a taint is NoSchedule, PreferNoSchedule or NoExecute, not {0:?}")]
+    Effect(String),
 }
 
 impl Default for FakeSpec {
@@ -91,7 +94,13 @@ impl FromStr for FakeSpec {
                 return Err(InvalidSpec::Capacity(name.clone()));
             }
         }
-        Ok(spec)
+        let mut effects = spec.nodes.iter().flat_map(|group| &group.taints).map(|taint| &taint.effect);
+        match effects
+            .find(|effect| !matches!(effect.as_str(), "NoSchedule" | "PreferNoSchedule" | "NoExecute"))
+        {
+            Some(effect) => Err(InvalidSpec::Effect(effect.clone())),
+            None => Ok(spec),
+        }
     }
 }
 
@@ -127,6 +136,7 @@ mod tests {
             ("nodes: [{pods: 254}]", "at most 253 pods"),
             ("nodes: [{capacity: {gpu: 1}}]", "capacity gpu"),
             ("nodes: [{capacity: {cpu: lots}}]", "capacity cpu"),
+            ("nodes: [{taints: [{key: a, effect: Nope}]}]", "effect of a taint"),
             ("stages: [{startAfter: 5m}]", "at most 100 s"),
         ] {
             let error = text.parse::<FakeSpec>().unwrap_err().to_string();

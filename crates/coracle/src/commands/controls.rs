@@ -34,7 +34,11 @@ async fn connect(cluster: TargetCluster) -> Result<Controls> {
 }
 
 async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
-    let of = |MatchArgs { resources, namespace, user }| RequestMatch { resources, namespace, user };
+    let of = |MatchArgs { resources, namespace, user }| RequestMatch {
+        resources: resources.iter().map(|name| plural(name)).collect(),
+        namespace,
+        user,
+    };
     let fault = match command {
         FaultCommand::NodeDown { name } => Fault::NodeDown(name),
         FaultCommand::NodeUp { name } => Fault::NodeUp(name),
@@ -55,4 +59,31 @@ async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
         FaultCommand::Clear => return controls.clear_faults().await,
     };
     controls.inject(fault).await.map(drop)
+}
+
+/// A resource as requests name it, from any of kubectl's names: `deploy`, `Deployment`, `deployments.apps/status`.
+fn plural(name: &str) -> String {
+    let (resource, subresource) = name.split_at(name.find('/').unwrap_or(name.len()));
+    let resource = resource.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let mut builtin = coracle_api::resource::builtin().iter();
+    let meant =
+        builtin.find(|it| it.singular == resource || it.short_names.iter().any(|short| *short == resource));
+    format!("{}{subresource}", meant.map_or(&*resource, |it| &it.plural))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resources_are_named_as_for_kubectl() {
+        for (name, expected) in [
+            ("deploy", "deployments"),
+            ("Deployment", "deployments"),
+            ("deployments.apps/status", "deployments/status"),
+            ("boats.example.com", "boats"),
+        ] {
+            assert_eq!(plural(name), expected);
+        }
+    }
 }
