@@ -167,8 +167,10 @@ impl Registry {
         let prefix = row.stored.prefix().to_owned();
         tokio::spawn(async move {
             tokio::select! {
-                () = registry.follow_definitions(&prefix) => {}
+                // The store is closed right after, which is no failure to log.
+                biased;
                 () = shutdown.cancelled() => {}
+                () = registry.follow_definitions(&prefix) => {}
             }
         });
         Ok(())

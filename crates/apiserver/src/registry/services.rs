@@ -215,8 +215,9 @@ impl Allocators {
             }
         };
         tokio::select! {
-            () = following => {}
+            biased;
             () = shutdown.cancelled() => {}
+            () = following => {}
         }
     }
 

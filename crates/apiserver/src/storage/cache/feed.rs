@@ -73,6 +73,7 @@ impl Caches {
         let caches = self.clone();
         tokio::spawn(async move {
             tokio::select! {
+                biased;
                 () = shutdown.cancelled() => {}
                 () = caches.follow(stream) => {}
             }
