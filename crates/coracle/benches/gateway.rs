@@ -148,11 +148,12 @@ fn waking() -> Figures {
     let objects_kb = Cluster::start(&["--disable-gateway"]).cost_kb(inert.collect()) / count as f64;
     let cluster = Cluster::start(&[]);
     let all_kb = cluster.cost_kb(applications().collect()) / count as f64;
-    let mut figures = vec![
-        ("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent()),
-        ("at zero: RSS per application, with its objects (KB)".into(), all_kb),
-        ("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb),
-    ];
+    let mut figures = vec![("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent())];
+    // With fewer, what the start gives back outweighs them.
+    if count >= 1000 {
+        figures.push(("at zero: RSS per application, with its objects (KB)".into(), all_kb));
+        figures.push(("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb));
+    }
     // The first pod's code is compiled.
     until(|| get(&format!("app-{}", count - 1)) == Some(200));
     until(|| cluster.cpu_percent() < 10.0);
