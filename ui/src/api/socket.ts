@@ -1,0 +1,79 @@
+/** Streams as WebSockets. Over HTTP/1.1 a browser has six connections, so no request that lasts may hold one. */
+import { token } from "../session/token";
+import { ApiError, base64url, type Query, request, withQuery } from "./client";
+
+/** What a stream has beside its path. */
+export interface StreamOptions {
+  query?: Query;
+  /** Ends the stream without an error. */
+  signal: AbortSignal;
+  onOpen?: () => void;
+  /** Gets each line without its end. What it throws ends the stream. */
+  onLine: (line: string) => void;
+}
+
+/** The longest line of a byte stream, in characters. A longer one is delivered in pieces. */
+const LINE_CHARS_MAX = 1 << 16;
+
+/** Follows a watch, a log or the history until it ends. Throws an `ApiError` if the server refuses it. */
+export async function streamLines(path: string, options: StreamOptions): Promise<void> {
+  if (await receive(openSocket(path, options.query, "binary.k8s.io"), options)) return;
+  // Browsers hide why a handshake failed; the same request without the upgrade tells.
+  const response = await request(path, { query: options.query, signal: options.signal });
+  await response.body?.cancel();
+  throw new ApiError(0, "No WebSocket could be opened to the API server.");
+}
+
+/** Opens a WebSocket. Browsers cannot set headers there, so the token goes as a subprotocol. */
+export function openSocket(path: string, query: Query | undefined, protocol: string): WebSocket {
+  const bearer = base64url(new TextEncoder().encode(token.get()));
+  const url = `${location.origin.replace(/^http/, "ws")}${withQuery(path, query)}`;
+  const socket = new WebSocket(url, [protocol, `base64url.bearer.authorization.k8s.io.${bearer}`]);
+  socket.binaryType = "arraybuffer";
+  return socket;
+}
+
+/** Closes a socket and calls none of its handlers again. */
+export function closeSocket(socket: WebSocket): void {
+  socket.onmessage = socket.onclose = null;
+  // Browsers log a warning for a socket that is closed during its handshake.
+  if (socket.readyState === WebSocket.CONNECTING) socket.onopen = () => socket.close();
+  else socket.close();
+}
+
+/** Resolves to false if the handshake failed. */
+function receive(socket: WebSocket, { signal, onOpen, onLine }: StreamOptions): Promise<boolean> {
+  const decoder = new TextDecoder();
+  let opened = false;
+  let rest = "";
+  const deliver = (data: string | ArrayBuffer) => {
+    if (typeof data === "string") return onLine(data.trimEnd());
+    const lines = (rest + decoder.decode(data, { stream: true })).split("\n");
+    rest = (lines.at(-1)?.length ?? 0) < LINE_CHARS_MAX ? (lines.pop() ?? "") : "";
+    for (const line of lines) onLine(line);
+  };
+  let abort = () => {};
+  return new Promise<boolean>((resolve, reject) => {
+    abort = () => resolve(true);
+    if (signal.aborted) return abort();
+    signal.addEventListener("abort", abort);
+    socket.onopen = () => {
+      opened = true;
+      onOpen?.();
+    };
+    socket.onmessage = ({ data }) => {
+      try {
+        deliver(data);
+      } catch (error) {
+        reject(error);
+      }
+    };
+    socket.onclose = () => {
+      if (rest) onLine(rest);
+      resolve(opened);
+    };
+  }).finally(() => {
+    signal.removeEventListener("abort", abort);
+    closeSocket(socket);
+  });
+}

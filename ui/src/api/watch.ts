@@ -1,0 +1,189 @@
+/**
+ * List and watch: keeps a collection current, as client-go's reflector does. Changes are published in batches,
+ * so that a busy cluster costs a few renderings a second. An object that did not change keeps its identity.
+ */
+import { Store } from "../store";
+import { ApiError, json, type Query, toApiError } from "./client";
+import { streamLines } from "./socket";
+import type { Column, KubeObject } from "./types";
+
+/** Whole objects, only their metadata, or rows of the server's Table. */
+export type Form = "objects" | "metadata" | "table";
+
+/** What to follow. */
+export interface WatchSpec {
+  path: string;
+  form: Form;
+  labelSelector?: string;
+  fieldSelector?: string;
+  /** For the few resources that cannot be watched. */
+  listOnly?: boolean;
+}
+
+/** A collection at one moment. */
+export interface Collection<T> {
+  /** In the order in which they were listed or added. Without `managedFields`. */
+  items: readonly T[];
+  /** Of a Table; otherwise empty. */
+  columns: readonly Column[];
+  /** True until the first list is complete or has failed. `items` may hold its first pages before. */
+  loading: boolean;
+  /** Why the items are absent or stale. After 403 and 404 nothing is retried. */
+  error?: ApiError;
+}
+
+/** A collection before its first answer. */
+export const LOADING: Collection<never> = { items: [], columns: [], loading: true };
+
+/** How many watches have lost the server and are trying again. */
+export const disconnected = new Store(0);
+
+/** Objects in a page of a list: few enough to decode within a frame or two. */
+const PAGE_ITEMS = 500;
+const RETRY_MS_MIN = 250;
+const RETRY_MS_MAX = 8000;
+/** The time between two publications grows with the collection, within these bounds. */
+const PUBLISH_MS_MIN = 30;
+const PUBLISH_MS_MAX = 500;
+
+/** How each form is asked for: a list by its `Accept` header, a watch by the parameter `as`. */
+const FORMS: Record<Form, { accept: string; as?: string }> = {
+  objects: { accept: "application/json" },
+  table: { accept: "application/json;as=Table;g=meta.k8s.io;v=v1", as: "Table" },
+  metadata: {
+    accept: "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json",
+    as: "PartialObjectMetadata",
+  },
+};
+
+/** A list, a Table, or the object of a watch event. */
+interface Payload {
+  metadata: { resourceVersion?: string; continue?: string };
+  items?: KubeObject[];
+  rows?: { cells: unknown[]; object: KubeObject }[];
+  columnDefinitions?: Column[];
+}
+
+/** One collection, followed from construction until `stop`. */
+export class Watch {
+  readonly store = new Store<Collection<KubeObject>>(LOADING);
+  private objects = new Map<string, KubeObject>();
+  private columns: readonly Column[] = [];
+  private resourceVersion = "";
+  private loading = true;
+  private error?: ApiError;
+  private isDisconnected = false;
+  private timer?: ReturnType<typeof setTimeout>;
+  private readonly abort = new AbortController();
+
+  constructor(private readonly spec: WatchSpec) {
+    void this.run();
+  }
+
+  stop(): void {
+    this.abort.abort();
+    clearTimeout(this.timer);
+    this.setDisconnected(false);
+  }
+
+  private async run(): Promise<void> {
+    let retryMs = RETRY_MS_MIN;
+    while (!this.abort.signal.aborted) {
+      try {
+        if (!this.resourceVersion) await this.list();
+        if (this.spec.listOnly) return;
+        await this.watch();
+        retryMs = RETRY_MS_MIN;
+      } catch (thrown) {
+        if (this.abort.signal.aborted) return;
+        const error = toApiError(thrown);
+        const isFinal = [400, 401, 403, 404, 405, 406].includes(error.code);
+        if (error.code === 410) this.resourceVersion = "";
+        else this.settle(error);
+        this.setDisconnected(!isFinal && error.code !== 410);
+        if (isFinal) return;
+        retryMs = Math.min(retryMs * 2, RETRY_MS_MAX);
+      }
+      await new Promise((resolve) => setTimeout(resolve, retryMs * (0.5 + Math.random() / 2)));
+    }
+  }
+
+  private async list(): Promise<void> {
+    const { path, form, labelSelector, fieldSelector } = this.spec;
+    const listed = new Map<string, KubeObject>();
+    let page: Payload | undefined;
+    do {
+      const query: Query = { labelSelector, fieldSelector, limit: PAGE_ITEMS, continue: page?.metadata.continue };
+      page = await json<Payload>(path, { query, headers: { Accept: FORMS[form].accept }, signal: this.abort.signal });
+      for (const object of this.decode(page, page.items ?? [])) listed.set(key(object), object);
+      // A later list replaces what is shown only when it is complete.
+      if (this.loading && page.metadata.continue) {
+        this.objects = listed;
+        this.publishSoon();
+      }
+    } while (page.metadata.continue);
+    this.objects = listed;
+    this.resourceVersion = page.metadata.resourceVersion ?? "";
+    this.settle(undefined);
+  }
+
+  private watch(): Promise<void> {
+    const { path, form, labelSelector, fieldSelector } = this.spec;
+    const from = { watch: true, allowWatchBookmarks: true, resourceVersion: this.resourceVersion };
+    return streamLines(path, {
+      query: { labelSelector, fieldSelector, ...from, as: FORMS[form].as },
+      signal: this.abort.signal,
+      onOpen: () => {
+        this.setDisconnected(false);
+        if (this.error) this.settle(undefined);
+      },
+      onLine: (line) => this.apply(JSON.parse(line)),
+    });
+  }
+
+  private apply({ type, object }: { type: string; object: Payload & KubeObject & Partial<ApiError> }): void {
+    if (type === "ERROR") throw new ApiError(object.code ?? 500, object.message ?? "The watch failed.");
+    this.resourceVersion = object.metadata.resourceVersion ?? this.resourceVersion;
+    if (type === "BOOKMARK") return;
+    for (const changed of this.decode(object, [object])) {
+      if (type === "DELETED") this.objects.delete(key(changed));
+      else this.objects.set(key(changed), changed);
+    }
+    this.publishSoon();
+  }
+
+  private decode(payload: Payload, plain: KubeObject[]): KubeObject[] {
+    if (this.columns.length === 0 && payload.columnDefinitions) this.columns = payload.columnDefinitions;
+    const objects = payload.rows?.map(({ cells, object }) => ({ cells, metadata: object.metadata })) ?? plain;
+    // They are half of an object's size. `delete` would turn the metadata into a slow, larger dictionary.
+    for (const { metadata } of objects) metadata.managedFields &&= undefined;
+    return objects;
+  }
+
+  private settle(error: ApiError | undefined): void {
+    this.loading = false;
+    this.error = error;
+    this.publish();
+  }
+
+  private publishSoon(): void {
+    const delayMs = Math.min(PUBLISH_MS_MIN + this.objects.size / 10, PUBLISH_MS_MAX);
+    this.timer ??= setTimeout(() => this.publish(), delayMs);
+  }
+
+  private publish(): void {
+    clearTimeout(this.timer);
+    this.timer = undefined;
+    const { columns, loading, error } = this;
+    this.store.set({ items: [...this.objects.values()], columns, loading, error });
+  }
+
+  private setDisconnected(now: boolean): void {
+    if (now !== this.isDisconnected) disconnected.set(disconnected.get() + (now ? 1 : -1));
+    this.isDisconnected = now;
+  }
+}
+
+function key({ metadata }: KubeObject): string {
+  return `${metadata.namespace ?? ""}/${metadata.name}`;
+}

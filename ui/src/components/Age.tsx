@@ -1,0 +1,25 @@
+/** Times as ages that keep running, by one timer for the whole page. */
+import { useSyncExternalStore } from "react";
+import { Store } from "../store";
+
+const clock = new Store(Date.now());
+setInterval(() => clock.set(Date.now()), 1000);
+
+/** How long ago `time` (RFC 3339) was. */
+export function Age({ time }: { time: string | undefined }) {
+  const text = useSyncExternalStore(clock.subscribe, () => (time ? formatAge(clock.get() - Date.parse(time)) : "–"));
+  return (
+    <time dateTime={time} title={time}>
+      {text}
+    </time>
+  );
+}
+
+/** A duration in its largest fitting unit, as `45s`, `12m`, `5h` or `3d`. */
+export function formatAge(ms: number): string {
+  const seconds = Math.max(0, Math.floor(ms / 1000));
+  if (seconds < 120) return `${seconds}s`;
+  if (seconds < 2 * 3600) return `${Math.floor(seconds / 60)}m`;
+  if (seconds < 48 * 3600) return `${Math.floor(seconds / 3600)}h`;
+  return `${Math.floor(seconds / 86400)}d`;
+}

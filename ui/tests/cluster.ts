@@ -1,0 +1,103 @@
+/** An ephemeral cluster of `$CORACLE_BIN` that serves the console from `dist/`, or from `$CORACLE_CONSOLE_DIR`. */
+import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { Agent, request } from "node:https";
+import { tmpdir } from "node:os";
+import { delimiter, join } from "node:path";
+import { createInterface } from "node:readline";
+import { text } from "node:stream/consumers";
+import { promisify } from "node:util";
+import { parseAllDocuments } from "yaml";
+
+// biome-ignore lint/suspicious/noExplicitAny: tests read objects of every kind
+type Json = any;
+
+/** What `coracle up -o json` prints. */
+interface Report {
+  server: string;
+  kubeconfig: string;
+  dataDir: string;
+  nodeIPs: string[];
+  pid: number;
+}
+
+/** A running cluster. `admin` may do everything, `alice` nothing until a test binds a role to her. */
+export class Cluster {
+  private readonly agent = new Agent({ rejectUnauthorized: false, keepAlive: true });
+
+  private constructor(
+    readonly report: Report,
+    readonly tokens: { admin: string; alice: string },
+    private readonly child: ChildProcess,
+    private readonly folder: string,
+  ) {}
+
+  /** Starts one, with further flags of `coracle up`. */
+  static async start(flags: string[] = []): Promise<Cluster> {
+    const folder = mkdtempSync(join(tmpdir(), "coracle-ui-"));
+    const tokens = { admin: randomUUID(), alice: randomUUID() };
+    writeFileSync(join(folder, "tokens"), `${tokens.admin},admin,1,"system:masters"\n${tokens.alice},alice,2\n`);
+    const consoleDir = process.env.CORACLE_CONSOLE_DIR ?? join(import.meta.dirname, "../dist");
+    const args = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json".split(" ");
+    args.push("--token-auth-file", join(folder, "tokens"), "--console-dir", consoleDir, ...flags);
+    const child = spawn(program(), args, { stdio: ["pipe", "pipe", "inherit"] });
+    for await (const line of createInterface(child.stdout)) return new Cluster(JSON.parse(line), tokens, child, folder);
+    throw new Error("the cluster ended before it was ready");
+  }
+
+  /** The console's origin: on loopback, plain HTTP at the API server's port. */
+  get origin(): string {
+    return this.report.server.replace("https:", "http:");
+  }
+
+  /** A request as the administrator. Throws unless it succeeds. */
+  api(method: string, path: string, body?: unknown, contentType = "application/json"): Promise<Json> {
+    const headers = { Authorization: `Bearer ${this.tokens.admin}`, "Content-Type": contentType };
+    return new Promise((resolve, reject) => {
+      const sent = request(this.report.server + path, { method, headers, agent: this.agent }, async (response) => {
+        const answer = await text(response);
+        if ((response.statusCode ?? 500) >= 300) reject(new Error(`${method} ${path}: ${answer}`));
+        else resolve(response.headers["content-type"]?.includes("json") ? JSON.parse(answer) : answer);
+      });
+      sent.on("error", reject).end(body === undefined ? undefined : JSON.stringify(body));
+    });
+  }
+
+  /** Applies the documents of a manifest; those without a namespace go into `namespace`. */
+  async apply(manifest: string, namespace = "default"): Promise<void> {
+    for (const document of parseAllDocuments(manifest)) {
+      const object = document.toJS();
+      const root = `/${object.apiVersion.includes("/") ? "apis" : "api"}/${object.apiVersion}`;
+      const { resources } = await this.api("GET", root);
+      const resource = resources.find((entry: Json) => entry.kind === object.kind && !entry.name.includes("/"));
+      const scope = resource.namespaced ? `/namespaces/${object.metadata.namespace ?? namespace}` : "";
+      const path = `${root}${scope}/${resource.name}/${encodeURIComponent(object.metadata.name)}`;
+      await this.api("PATCH", `${path}?fieldManager=test&force=true`, object, "application/apply-patch+yaml");
+    }
+  }
+
+  /** Runs another command of the program against this cluster and returns what it printed. */
+  async run(...args: string[]): Promise<string> {
+    const env = { ...process.env, KUBECONFIG: this.report.kubeconfig, CORACLE_DATA_DIR: this.report.dataDir };
+    return (await promisify(execFile)(program(), args, { env })).stdout;
+  }
+
+  async stop(): Promise<void> {
+    this.agent.destroy();
+    this.child.stdin?.end();
+    if (this.child.exitCode === null && this.child.signalCode === null) await once(this.child, "exit");
+    rmSync(this.folder, { recursive: true });
+  }
+}
+
+/** The machine's Chromium. */
+export function chromiumPath(): string | undefined {
+  const folders = ["/usr/bin", ...(process.env.PATH ?? "").split(delimiter)];
+  return folders.map((folder) => join(folder, "chromium")).find(existsSync);
+}
+
+function program(): string {
+  return process.env.CORACLE_BIN ?? join(import.meta.dirname, "../../target/debug/coracle");
+}
