@@ -1,0 +1,116 @@
+/** The objects that the diagnosis and the views of applications read, with what the server always fills in. */
+import type * as Core from "kubernetes-types/core/v1";
+import type * as Networking from "kubernetes-types/networking/v1";
+import type { KubeObject, Stored } from "../api/types";
+
+export type { Container, ContainerStateTerminated as Termination, ContainerStatus } from "kubernetes-types/core/v1";
+export type { IngressBackend } from "kubernetes-types/networking/v1";
+
+type WithSpec<T extends { spec?: unknown }> = Stored<T> & { spec: NonNullable<T["spec"]> };
+
+/** Labels, annotations, and lists of resources with their quantities. */
+export type Strings = Record<string, string>;
+/** With the resources of the pod as a whole, which are newer than the package of types. */
+export type PodSpec = Core.PodSpec & { resources?: Core.ResourceRequirements };
+export type Pod = WithSpec<Core.Pod>;
+export type Service = WithSpec<Core.Service>;
+export type Claim = WithSpec<Core.PersistentVolumeClaim>;
+export type Ingress = WithSpec<Networking.Ingress>;
+export type Node = Stored<Core.Node>;
+export type Event = Stored<Core.Event>;
+export type Secret = Stored<Core.Secret>;
+
+/** An entry of `status.conditions`. */
+export interface Condition {
+  type: string;
+  status: string;
+  reason?: string;
+  message?: string;
+  observedGeneration?: number;
+}
+
+/** What a workload makes its pods of. */
+export interface PodTemplate {
+  metadata?: { labels?: Strings };
+  spec: PodSpec;
+}
+
+/** A Deployment, StatefulSet, DaemonSet, Job or CronJob. */
+export interface Workload extends KubeObject {
+  spec: {
+    replicas?: number;
+    paused?: boolean;
+    suspend?: boolean;
+    schedule?: string;
+    template?: PodTemplate;
+    jobTemplate?: { spec: { template: PodTemplate } };
+  };
+  status?: {
+    observedGeneration?: number;
+    replicas?: number;
+    updatedReplicas?: number;
+    availableReplicas?: number;
+    desiredNumberScheduled?: number;
+    conditions?: Condition[];
+  };
+}
+
+/** A reference of the Gateway API; without a namespace it means that of who refers. */
+export interface GatewayReference {
+  name: string;
+  namespace?: string;
+  kind?: string;
+  sectionName?: string;
+}
+
+/** An HTTPRoute. */
+export interface HttpRoute extends KubeObject {
+  spec: {
+    parentRefs?: GatewayReference[];
+    hostnames?: string[];
+    rules?: { matches?: { path?: { type?: string; value?: string } }[]; backendRefs?: GatewayReference[] }[];
+  };
+  status?: { parents?: { conditions?: Condition[] }[] };
+}
+
+/** A Gateway. */
+export interface Gateway extends KubeObject {
+  spec: {
+    listeners: {
+      name: string;
+      hostname?: string;
+      port: number;
+      protocol: string;
+      tls?: { certificateRefs?: GatewayReference[] };
+    }[];
+  };
+  status?: { addresses?: { value: string }[] };
+}
+
+/** `namespace/name`, which is unique within a kind. */
+export function keyOf(object: KubeObject): string {
+  return `${object.metadata.namespace ?? ""}/${object.metadata.name}`;
+}
+
+/** The condition of this type, if it has this status. */
+export function conditionOf(conditions: Condition[] | undefined, type: string, status: string): Condition | undefined {
+  return conditions?.find((it) => it.type === type && it.status === status);
+}
+
+/** When an event last happened, in milliseconds since the epoch. */
+export function timeOf(event: Event): number {
+  return Date.parse(event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp ?? "") || 0;
+}
+
+/** Whether a Service's selector matches these labels. An empty selector matches nothing. */
+export function selects(selector: Strings | undefined, labels: Strings | undefined): boolean {
+  const demands = Object.entries(selector ?? {});
+  return demands.length > 0 && demands.every(([key, value]) => labels?.[key] === value);
+}
+
+/** Labels as `kubectl -l` takes them. */
+export function labelText(labels: Strings): string {
+  return Object.entries(labels)
+    .map(([key, value]) => `${key}=${value}`)
+    .join(", ");
+}

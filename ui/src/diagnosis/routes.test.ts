@@ -1,0 +1,67 @@
+/** Faults of Services, Ingresses and routes. */
+import { expect, test } from "vitest";
+import type { Context } from "./finding";
+import type { HttpRoute, Ingress, Service } from "./objects";
+import { diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "./routes";
+import { context, NOW, object, podSpec, told, warning } from "./testing";
+
+const DAY = 86_400_000;
+const service = (spec: object) => object<Service>("web", { spec: { selector: { app: "web" }, ...spec } });
+const ingress = (backend: object, spec: object = {}) =>
+  object<Ingress>("web", {
+    spec: { rules: [{ host: "a.test", http: { paths: [{ backend: { service: backend } }] } }], ...spec },
+  });
+const services = new Map([["shop/web", service({ ports: [{ name: "http", port: 80 }] })]]);
+
+test.each([
+  [{ app: "wbe" }, "Did you mean app=wbe?"],
+  [{ app: "database" }, "Select the labels of the pods that should answer."],
+])("a Service that selects nothing beside %j", (labels, advice) => {
+  expect(diagnoseService(service({}), [], () => [labels])).toMatchObject([{ field: "spec.selector", advice }]);
+});
+
+test.each([
+  ["http", []],
+  [8080, []],
+  ["web", [{ severity: "error", field: "spec.ports[0].targetPort" }]],
+  [80, [{ severity: "warning", advice: "They declare 8080." }]],
+])("the target port %s", (targetPort, expected) => {
+  const templates = [{ spec: podSpec({ ports: [{ name: "http", containerPort: 8080 }] }) }];
+  expect(diagnoseService(service({ ports: [{ port: 80, targetPort }] }), templates, () => [])).toMatchObject(expected);
+});
+
+test.each<[backend: object, known: Partial<Context>, expected: RegExp]>([
+  [{ name: "web", port: { name: "http" } }, { services }, /^$/],
+  [
+    { name: "wbe" },
+    { services },
+    /^Missing Service \| a.test .* wbe.*spec.rules\[0\].http.paths\[0\].backend.service.name$/,
+  ],
+  [{ name: "wbe" }, {}, /^$/],
+  [{ name: "web", port: { number: 81 } }, { services }, /port 81.*backend.service.port$/],
+])("an Ingress to %j", (backend, known, expected) => {
+  expect(told(diagnoseIngress(ingress(backend), context([], known)))).toMatch(expected);
+});
+
+test.each([
+  ["good", { notBefore: NOW - DAY, notAfter: NOW + 89 * DAY }, /^$/],
+  ["good for days from the start", { notBefore: NOW - DAY, notAfter: NOW + 5 * DAY }, /^$/],
+  ["ending", { notBefore: NOW - 80 * DAY, notAfter: NOW + 10 * DAY }, /^Certificate expires soon/],
+  ["ended", { notBefore: 0, notAfter: NOW - DAY }, /Secret tls ended on 2029-12-31.*spec.tls\[0\].secretName$/],
+  ["unreadable", null, /^Certificate unreadable/],
+  ["absent", undefined, /^Missing certificate/],
+])("a certificate that is %s, with an event from when there was none", (_, certificate, expected) => {
+  const certificates = new Map(certificate === undefined ? [] : [["shop/tls", certificate]]);
+  const surroundings = context([warning("web", "CertificateNotUsable", "Secret tls does not exist")], { certificates });
+  expect(told(diagnoseIngress(ingress({}, { tls: [{ secretName: "tls" }] }), surroundings))).toMatch(expected);
+});
+
+test.each([
+  [{ type: "Accepted", reason: "NoMatchingListenerHostname" }, /spec.hostnames$/],
+  [{ type: "ResolvedRefs", message: "Service two does not exist" }, /spec.rules\[1\].backendRefs$/],
+  [{ type: "Accepted", observedGeneration: 0 }, /^$/],
+])("an HTTPRoute with the false condition %j", (condition, expected) => {
+  const rules = ["one", "two"].map((name) => ({ backendRefs: [{ name }] }));
+  const status = { parents: [{ conditions: [{ status: "False", ...condition }] }] };
+  expect(told(diagnoseHttpRoute(object<HttpRoute>("web", { spec: { rules }, status })))).toMatch(expected);
+});
