@@ -1,0 +1,41 @@
+/** The charts on the page of a pod, a node, a namespace or a route. */
+import { type Resource, resourceId } from "../api/resources";
+import type { KubeObject } from "../api/types";
+import type { SeriesKind } from "./history";
+import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "./panels";
+import { useHistory } from "./useHistory";
+
+const SERIES_KINDS: Record<string, SeriesKind> = {
+  pods: "pod",
+  nodes: "node",
+  namespaces: "namespace",
+  "ingresses.networking.k8s.io": "route",
+  "httproutes.gateway.networking.k8s.io": "route",
+  "grpcroutes.gateway.networking.k8s.io": "route",
+};
+
+interface Props {
+  resource: Resource;
+  object: KubeObject;
+}
+
+/** Nothing for a kind that has no numbers. */
+export function ObjectCharts(props: Props) {
+  const kind = SERIES_KINDS[resourceId(props.resource)];
+  return kind ? <Charts {...props} kind={kind} /> : null;
+}
+
+function Charts({ kind, resource, object }: Props & { kind: SeriesKind }) {
+  const { name, namespace } = object.metadata;
+  const numbers = useHistory([kind], kind === "namespace" ? name : namespace, name);
+  const { history } = numbers;
+  const series = history.select(kind, ({ routeKind = resource.kind }) => routeKind === resource.kind);
+  const Panel = kind === "route" ? TrafficCharts : UsageCharts;
+  return (
+    <>
+      <RangeSelect />
+      <NumbersNotice numbers={numbers} />
+      {!numbers.denied && <Panel history={history} series={series} />}
+    </>
+  );
+}
