@@ -1,14 +1,20 @@
 /** Every route of the console, below `/ui`. Views that the first one does not need are loaded when asked for. */
 import { Compass } from "lucide-react";
+import { lazy } from "react";
 import { Route, Switch } from "wouter";
 import { Overview } from "./applications/Overview";
 import { Empty, Page } from "./components";
+
+const ApplicationPage = lazy(async () => ({
+  default: (await import("./applications/ApplicationPage")).ApplicationPage,
+}));
 
 /** The view of the current address. */
 export function Routes() {
   return (
     <Switch>
       <Route path="/" component={Overview} />
+      <Route path="/applications/:namespace/:kind/:name" component={ApplicationPage} />
       <Route>
         <Page title="Not found">
           <Empty icon={Compass} title="The console has no such page." />

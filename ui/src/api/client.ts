@@ -24,6 +24,8 @@ export interface RequestOptions {
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
+  /** A pod answers, through the proxy: any status is returned, none ends the session, and no redirect is followed. */
+  foreign?: boolean;
 }
 
 /** The name under which the console's writes appear in `managedFields`. */
@@ -38,7 +40,7 @@ const PATCH_TYPES = {
 
 /** Sends a request. Throws an `ApiError` unless the answer is a success; a 401 also ends the session. */
 export async function request(path: string, options: RequestOptions = {}): Promise<Response> {
-  const { method, query, body, signal } = options;
+  const { method, query, body, signal, foreign } = options;
   const bearer = token.get();
   const isJson = body !== undefined && !(body instanceof Blob);
   const headers = {
@@ -49,11 +51,19 @@ export async function request(path: string, options: RequestOptions = {}): Promi
   let response: Response;
   try {
     const payload = isJson ? JSON.stringify(body) : body;
-    response = await fetch(withQuery(path, query), { method, headers, body: payload, signal, credentials: "omit" });
+    const redirect = foreign ? "manual" : "follow";
+    response = await fetch(withQuery(path, query), {
+      method,
+      headers,
+      body: payload,
+      signal,
+      redirect,
+      credentials: "omit",
+    });
   } catch (error) {
     throw signal?.aborted ? error : new ApiError(0, "The API server does not answer.");
   }
-  if (response.ok) return response;
+  if (response.ok || foreign) return response;
   if (response.status === 401 && bearer && bearer === token.get()) token.set("");
   throw await refusal(response);
 }

@@ -1,15 +1,70 @@
-/** The first view. */
-import { useList } from "../api/hooks";
-import { PODS } from "../api/resources";
-import { Card, Page } from "../components";
+/** The first view: what is broken and why, what runs and where it answers, its traffic, and what is left. */
+import "./applications.css";
+import { PackageOpen } from "lucide-react";
+import { memo } from "react";
+import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
+import { COUNT } from "../charts/units";
+import { type Numbers, useHistory } from "../charts/useHistory";
+import { Badge, Card, Empty, ErrorNotice, Loading, Page } from "../components";
 import { useNamespace } from "../session/namespace";
+import { DeployButton } from "../wasm/DropTarget";
+import { ApplicationTable } from "./ApplicationTable";
+import { Nodes } from "./Nodes";
+import { Problems } from "./Problems";
+import { type LiveSurvey, useSurvey } from "./useSurvey";
 
-/** What runs in the chosen namespace. */
+/** The route `/`. */
 export function Overview() {
-  const pods = useList(PODS, { namespace: useNamespace() });
+  const namespace = useNamespace();
+  const survey = useSurvey(namespace);
+  const { applications, problems, inventory, loading, error } = survey;
+  const numbers = useHistory(["route", "namespace"], namespace);
+  const nodeNumbers = useHistory(["node"]);
+  const actions = (
+    <>
+      <RangeSelect />
+      <DeployButton />
+    </>
+  );
   return (
-    <Page title="Overview">
-      <Card>{pods.items.length} pods</Card>
+    <Page title="Applications" status={<Summary survey={survey} />} actions={actions}>
+      <ErrorNotice error={error} action={`list pods in ${namespace || "all namespaces; choose one that is yours"}`} />
+      {loading && <Loading />}
+      <Problems problems={problems} showNamespace={!namespace} />
+      {applications.length > 0 && (
+        <>
+          <Traffic numbers={numbers} />
+          <ApplicationTable applications={applications} numbers={numbers} showNamespace={!namespace} />
+          <Usage numbers={numbers} />
+        </>
+      )}
+      {!loading && !error && applications.length === 0 && (
+        <Card>
+          <Empty icon={PackageOpen} title={namespace ? `Nothing runs in ${namespace} yet` : "Nothing runs yet"}>
+            Drop a <code>.wasm</code> file anywhere on this page to deploy it, or try{" "}
+            <code>coracle run coracle.local/samples/hello</code>
+          </Empty>
+        </Card>
+      )}
+      {!loading && inventory.nodes && (
+        <Nodes nodes={inventory.nodes} pods={namespace ? undefined : inventory.pods} numbers={nodeNumbers} />
+      )}
     </Page>
   );
 }
+
+function Summary({ survey: { applications, problems } }: { survey: LiveSurvey }) {
+  if (problems.length === 0) return applications.length > 0 && <Badge tone="ok">No problems</Badge>;
+  const tone = problems[0]?.severity === "error" ? "bad" : "warn";
+  return <Badge tone={tone}>{problems.length === 1 ? "1 problem" : `${COUNT.format(problems.length)} problems`}</Badge>;
+}
+
+// Pods change far more often than samples arrive.
+const Traffic = memo(function Traffic({ numbers }: { numbers: Numbers }) {
+  if (numbers.denied || numbers.error) return <NumbersNotice numbers={numbers} />;
+  return <TrafficCharts history={numbers.history} series={numbers.history.select("route")} />;
+});
+
+const Usage = memo(function Usage({ numbers: { history, denied, error } }: { numbers: Numbers }) {
+  return !denied && !error && <UsageCharts history={history} series={history.select("namespace")} />;
+});

@@ -1,0 +1,145 @@
+/** Everything about one application: its faults, addresses, traffic, modules and pods. */
+import "./applications.css";
+import { PackageOpen } from "lucide-react";
+import { memo } from "react";
+import { Link } from "wouter";
+import { Chart } from "../charts/Chart";
+import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
+import { COUNT } from "../charts/units";
+import { type Numbers, useHistory } from "../charts/useHistory";
+import { Age, Badge, Card, Empty, ErrorNotice, Facts, Loading, Page } from "../components";
+import { referenceTo } from "../diagnosis/finding";
+import { Modules } from "../wasm/Modules";
+import { ScaleToZero } from "../wasm/ScaleToZero";
+import { Answer } from "./Answer";
+import { type Application, applicationKey, IDLE_TIME, podNameMatcher, type State, stateOf } from "./application";
+import { AddressLink, ReferenceLink } from "./links";
+import { Pods } from "./Pods";
+import { Problems } from "./Problems";
+import { routeSeries } from "./traffic";
+import { useSurvey } from "./useSurvey";
+
+/** The route `/applications/NAMESPACE/KIND/NAME`. */
+export function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
+  const { namespace, name } = params;
+  const key = applicationKey(params);
+  const { applications, problems, loading, error } = useSurvey(namespace);
+  const numbers = useHistory(["route", "pod"], namespace);
+  const application = applications.find(({ object }) => applicationKey(object) === key);
+  const parent = (
+    <>
+      <Link href="/">Applications</Link> / {namespace}
+    </>
+  );
+  if (!application) {
+    return (
+      <Page title={name} parent={parent}>
+        <ErrorNotice error={error} action={`list pods in ${namespace}`} />
+        {loading ? <Loading /> : !error && <Empty icon={PackageOpen} title="There is no such application." />}
+      </Page>
+    );
+  }
+  const { object, workload, pods, routes, services } = application;
+  const state = stateOf(application);
+  const idleTime = workload?.metadata.annotations?.[IDLE_TIME];
+  const status = (
+    <span role="status" aria-label="State">
+      <Badge tone={state.tone}>{state.label}</Badge>
+    </span>
+  );
+  return (
+    <Page key={key} title={name} parent={parent} status={status} actions={<RangeSelect />}>
+      <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
+      <div className="columns">
+        {services.length > 0 && <Addresses application={application} state={state} />}
+        <div className="stack">
+          {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
+          <Details application={application} state={state} />
+        </div>
+      </div>
+      <Charts application={application} numbers={numbers} hasRoutes={routes.length > 0} />
+      <Modules pods={pods} />
+      <Pods pods={pods} />
+    </Page>
+  );
+}
+
+function Addresses({ application, state }: { application: Application; state: State }) {
+  const service = application.services.find(({ spec }) => spec.ports?.[0]?.protocol === "TCP");
+  return (
+    <Card title="Where it answers">
+      <ul className="addresses">
+        {application.addresses.map((address) => (
+          <li key={`${address.via.name} ${address.url ?? address.text}`}>
+            <AddressLink address={address} />
+            <span className="muted">
+              {address.via.kind === "Service" && !address.url ? "in the cluster" : `by ${address.via.kind}`}
+            </span>
+          </li>
+        ))}
+      </ul>
+      {service && <Answer application={application} service={service} state={state} />}
+    </Card>
+  );
+}
+
+function Details({ application, state }: { application: Application; state: State }) {
+  const { object, workload, template, services, routes, pods } = application;
+  const objects = [object, ...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
+  const images = template.spec.containers.map(({ name, image }) => (
+    <div key={name} className="mono">
+      {image}
+    </div>
+  ));
+  const links = objects.map((reference) => <ReferenceLink key={applicationKey(reference)} to={reference} />);
+  return (
+    <Card title="Details">
+      <Facts
+        facts={[
+          ["Pods", `${state.ready} of ${state.desired} ready`],
+          ["Image", images],
+          ["Schedule", workload?.spec.schedule],
+          ["Age", <Age key="age" time={(workload ?? pods[0])?.metadata.creationTimestamp} />],
+          [
+            "Made of",
+            <div key="objects" className="made-of">
+              {links}
+            </div>,
+          ],
+        ]}
+      />
+    </Card>
+  );
+}
+
+const Charts = memo(
+  function Charts({
+    application,
+    numbers,
+    hasRoutes,
+  }: {
+    application: Application;
+    numbers: Numbers;
+    hasRoutes: boolean;
+  }) {
+    if (numbers.denied || numbers.error) return <NumbersNotice numbers={numbers} />;
+    const { history } = numbers;
+    const isOwn = podNameMatcher(application);
+    const pods = history.select("pod", ({ name }) => isOwn(name));
+    return (
+      <>
+        {hasRoutes && <TrafficCharts history={history} series={routeSeries(history)(application)} />}
+        <UsageCharts history={history} series={pods}>
+          <Chart
+            title="Running pods"
+            unit={COUNT}
+            history={history}
+            curves={[{ colour: "ok", values: history.count(pods) }]}
+          />
+        </UsageCharts>
+      </>
+    );
+  },
+  // Pods change far more often than samples arrive.
+  (before, after) => before.numbers === after.numbers && before.hasRoutes === after.hasRoutes,
+);

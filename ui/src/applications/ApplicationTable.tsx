@@ -1,0 +1,128 @@
+/** One row for each application: how it is, where it answers, and its traffic. */
+import { memo, useMemo, useState } from "react";
+import { Link } from "wouter";
+import { Sparkline } from "../charts/Chart";
+import { type Series, TRAFFIC } from "../charts/history";
+import { RATE, SECONDS, SHARE, show } from "../charts/units";
+import type { Numbers } from "../charts/useHistory";
+import { Card, Empty, SearchField, Status, type Tone } from "../components";
+import { type Application, applicationKey, applicationRoute, type State, stateOf } from "./application";
+import { AddressLink } from "./links";
+import { useShowMore } from "./ShowMore";
+import { routeSeries } from "./traffic";
+
+const ROWS_STEP = 30;
+/** What is unwell comes first. Whatever else happens to an application, it keeps its place. */
+const RANKS: Partial<Record<Tone, number>> = { bad: 0, warn: 1 };
+
+interface Props {
+  applications: readonly Application[];
+  numbers: Numbers;
+  showNamespace: boolean;
+}
+
+/** The card of the first view that lists what runs. */
+export function ApplicationTable({ applications, numbers, showNamespace }: Props) {
+  const [filter, setFilter] = useState("");
+  const rows = useMemo(() => {
+    const wanted = filter.trim().toLowerCase();
+    const matches = ({ object, addresses }: Application) =>
+      object.name.includes(wanted) ||
+      object.namespace?.includes(wanted) ||
+      addresses.some(({ text }) => text.includes(wanted));
+    const found = applications.filter(matches).map((application) => {
+      const state = stateOf(application);
+      return {
+        application,
+        state,
+        order: `${RANKS[state.tone] ?? 2} ${application.object.name} ${application.object.namespace}`,
+      };
+    });
+    return found.sort((a, b) => (a.order < b.order ? -1 : 1));
+  }, [applications, filter]);
+  const [shown, more] = useShowMore(rows, ROWS_STEP);
+  const seriesOf = useMemo(() => routeSeries(numbers.history), [numbers]);
+  return (
+    <Card
+      title="What runs"
+      flush
+      actions={<SearchField label="Filter applications" value={filter} onChange={setFilter} />}
+    >
+      <table className="applications" aria-label="Applications">
+        <thead>
+          <tr>
+            {["Name", "State", "Pods", "Address", "Requests", "Errors", "p95"].map((name) => (
+              <th key={name}>{name}</th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {shown.map(({ application, state }) => (
+            <tr key={applicationKey(application.object)}>
+              <Identity
+                object={application.object}
+                addresses={application.addresses}
+                state={state}
+                showNamespace={showNamespace}
+              />
+              <Traffic numbers={numbers} series={seriesOf(application)} />
+            </tr>
+          ))}
+        </tbody>
+      </table>
+      {rows.length === 0 && <Empty title="No application matches." />}
+      {more}
+    </Card>
+  );
+}
+
+const Identity = memo(
+  function Identity(props: Pick<Application, "object" | "addresses"> & { state: State; showNamespace: boolean }) {
+    const { object, addresses, state, showNamespace } = props;
+    const further = addresses.filter(({ url }) => url).length - 1;
+    return (
+      <>
+        <td>
+          <Link className="application-name truncate" href={applicationRoute(object)}>
+            {object.name}
+          </Link>
+          <div className="application-kind truncate">
+            {showNamespace ? `${object.namespace} · ${object.kind}` : object.kind}
+          </div>
+        </td>
+        <td>
+          <Status tone={state.tone}>{state.label}</Status>
+        </td>
+        <td>{`${state.ready}/${state.desired}`}</td>
+        <td>
+          <div className="application-address">
+            {addresses[0] && <AddressLink address={addresses[0]} />}
+            {further > 0 && <span className="muted">+{further}</span>}
+          </div>
+        </td>
+      </>
+    );
+  },
+  (before, after) => JSON.stringify(before) === JSON.stringify(after),
+);
+
+const Traffic = memo(
+  function Traffic({ numbers: { history }, series }: { numbers: Numbers; series: Series[] }) {
+    if (series.length === 0) return <td colSpan={3} />;
+    const requests = history.sum(series, TRAFFIC.requests);
+    const [rate, errors] = [requests.at(-1), history.sum(series, TRAFFIC.errors).at(-1)];
+    return (
+      <>
+        <td>
+          <div className="application-requests">
+            <Sparkline history={history} values={requests} />
+            {show(RATE, rate)}
+          </div>
+        </td>
+        <td className={errors ? "failing" : undefined}>{show(SHARE, rate ? (errors ?? 0) / rate : null)}</td>
+        <td>{show(SECONDS, history.max(series, TRAFFIC.p95).at(-1))}</td>
+      </>
+    );
+  },
+  (before, after) => before.numbers === after.numbers && before.series.length === after.series.length,
+);

@@ -1,0 +1,58 @@
+/** The pods of an application, each with the way to its log and its terminal. */
+import { Link } from "wouter";
+import { objectRoute, PODS } from "../api/resources";
+import { Age, Card, SimpleTable, Status, type Tone } from "../components";
+import type { Pod } from "../diagnosis/objects";
+import { isPodReady } from "../diagnosis/workloads";
+import { useShowMore } from "./ShowMore";
+
+const PODS_STEP = 10;
+const ON_ITS_WAY = /^(Pending|Running|ContainerCreating|PodInitializing|Compiling)$/;
+
+/** Those that are not ready come first. */
+export function Pods({ pods }: { pods: readonly Pod[] }) {
+  const [shown, more] = useShowMore([...pods.filter((pod) => !isPodReady(pod)), ...pods.filter(isPodReady)], PODS_STEP);
+  if (pods.length === 0) return null;
+  return (
+    <Card title="Pods" flush>
+      <SimpleTable label="Pods" head={["Name", "State", "Restarts", "Node", "Age", "Open"]}>
+        {shown.map((pod) => {
+          const { metadata, spec, status } = pod;
+          const [tone, state] = podState(pod);
+          return (
+            <tr key={metadata.uid}>
+              <td>
+                <Link href={objectRoute(PODS, metadata)}>{metadata.name}</Link>
+              </td>
+              <td>
+                <Status tone={tone}>{state}</Status>
+              </td>
+              <td>{status?.containerStatuses?.reduce((sum, { restartCount }) => sum + restartCount, 0) ?? 0}</td>
+              <td>{spec.nodeName ?? "–"}</td>
+              <td>
+                <Age time={metadata.creationTimestamp} />
+              </td>
+              <td className="pod-links">
+                <Link href={objectRoute(PODS, metadata, "logs")}>Logs</Link>
+                <Link href={objectRoute(PODS, metadata, "terminal")}>Terminal</Link>
+              </td>
+            </tr>
+          );
+        })}
+      </SimpleTable>
+      {more}
+    </Card>
+  );
+}
+
+function podState(pod: Pod): [Tone, string] {
+  const { phase = "Pending", reason, initContainerStatuses = [], containerStatuses = [] } = pod.status ?? {};
+  if (pod.metadata.deletionTimestamp) return ["neutral", "Terminating"];
+  if (phase === "Succeeded") return ["neutral", "Completed"];
+  if (isPodReady(pod)) return ["ok", "Ready"];
+  const reasons = [...initContainerStatuses, ...containerStatuses].map(({ state }) =>
+    state?.terminated?.exitCode ? state.terminated.reason : state?.waiting?.reason,
+  );
+  const state = reason ?? reasons.find(Boolean) ?? phase;
+  return [ON_ITS_WAY.test(state) ? "info" : "bad", state === "Running" ? "Not ready" : state];
+}

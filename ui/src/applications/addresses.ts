@@ -1,0 +1,83 @@
+/** Where Ingresses, HTTPRoutes and Services answer. */
+import { type Reference, referenceTo } from "../diagnosis/finding";
+import type { Gateway, HttpRoute, Ingress, Service } from "../diagnosis/objects";
+import { backendsOf } from "../diagnosis/routes";
+import type { Address } from "./application";
+
+/** A way to a Service, which is named as `namespace/name`. There is no address until a gateway serves it. */
+export interface Way {
+  service: string;
+  via: Reference;
+  address?: Address;
+}
+
+/** One for each backend. */
+export function waysOfIngress(ingress: Ingress): Way[] {
+  const via = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
+  const gateways = ingress.status?.loadBalancer?.ingress ?? [];
+  const gateway = gateways.find(({ ports = [] }) => ports.every((port) => !port.error)) ?? gateways[0];
+  // Coracle's gateways report the port for HTTP, then the one for HTTPS.
+  const [http = 80, https = 443] = gateway?.ports?.map(({ port }) => port) ?? [];
+  return backendsOf(ingress).map(({ host, path, backend }) => {
+    const isSecure = ingress.spec.tls?.some(({ hosts }) => hosts?.some((pattern) => covers(pattern, host)));
+    const name = host ?? gateway?.hostname ?? gateway?.ip;
+    const address =
+      gateway && name ? webAddress(isSecure ? "https" : "http", name, isSecure ? https : http, path, via) : undefined;
+    return { service: `${via.namespace}/${backend.service?.name}`, via, address };
+  });
+}
+
+/** One for each backend and each host at which a Gateway, of those by `namespace/name`, serves the route. */
+export function waysOfHttpRoute(route: HttpRoute, gateways: ReadonlyMap<string, Gateway>): Way[] {
+  const via = referenceTo("gateway.networking.k8s.io/v1", "HTTPRoute", route);
+  const doors = (route.spec.parentRefs ?? []).flatMap(({ name, namespace = via.namespace, sectionName }) => {
+    const gateway = gateways.get(`${namespace}/${name}`);
+    const listeners = gateway?.spec.listeners.filter(
+      (it) => /^HTTPS?$/.test(it.protocol) && (sectionName ?? it.name) === it.name,
+    );
+    return (listeners ?? []).flatMap(({ hostname, port, protocol }) => {
+      const own = route.spec.hostnames?.filter((host) => !hostname || covers(hostname, host));
+      const hosts = own ?? [hostname ?? gateway?.status?.addresses?.[0]?.value];
+      return hosts.flatMap((host) => (host ? [{ scheme: protocol.toLowerCase(), host, port }] : []));
+    });
+  });
+  return (route.spec.rules ?? []).flatMap(({ matches, backendRefs = [] }) =>
+    backendRefs.flatMap(({ name, namespace = via.namespace }): Way[] => {
+      const way = { service: `${namespace}/${name}`, via };
+      const path = matches?.[0]?.path?.value ?? "/";
+      const ways = doors.map(({ scheme, host, port }) => ({
+        ...way,
+        address: webAddress(scheme, host, port, path, via),
+      }));
+      return ways.length > 0 ? ways : [way];
+    }),
+  );
+}
+
+/** Those of a load balancer or a node port, if any, and then the name within the cluster. */
+export function addressesOfService(service: Service, nodeAddress: string | undefined): Address[] {
+  const via = referenceTo("v1", "Service", service);
+  const balancer = service.status?.loadBalancer?.ingress?.[0];
+  const ports = service.spec.ports ?? [];
+  const outside = ports.flatMap(({ name, port, nodePort, protocol = "TCP", appProtocol }) => {
+    const host = balancer?.hostname ?? balancer?.ip ?? (nodePort ? nodeAddress : undefined);
+    if (!host) return [];
+    const scheme = port === 443 || /^https/.test(appProtocol ?? name ?? "") ? "https" : "http";
+    const address = webAddress(scheme, host, balancer ? port : (nodePort ?? port), "/", via);
+    return [protocol === "TCP" ? address : { text: `${address.text}/${protocol}`, via }];
+  });
+  return [...outside, ...ports.map(({ port }) => ({ text: `${via.name}.${via.namespace}.svc:${port}`, via }))];
+}
+
+function webAddress(scheme: string, host: string, port: number, path: string, via: Reference): Address {
+  const authority =
+    (host.includes(":") ? `[${host}]` : host) + (port === (scheme === "https" ? 443 : 80) ? "" : `:${port}`);
+  // A path may be a regular expression, of which only the beginning is a place.
+  const plain = /^\/[\w\-./~%]*?(?=\.?[^\w\-./~%]|$)/.exec(path)?.[0] ?? "/";
+  const text = authority + (plain === "/" ? "" : plain);
+  return /^[\w.:[\]-]+$/.test(authority) ? { text, url: `${scheme}://${authority}${plain}`, via } : { text, via };
+}
+
+function covers(pattern: string, host = ""): boolean {
+  return pattern === host || (pattern.startsWith("*.") && host.endsWith(pattern.slice(1)));
+}

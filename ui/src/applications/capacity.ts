@@ -1,0 +1,77 @@
+/** What the nodes have, and what is taken of it. */
+import { isNodeReady } from "../diagnosis/nodes";
+import type { Node, Pod } from "../diagnosis/objects";
+import { parseQuantity, podRequest } from "../diagnosis/quantity";
+import { isPodFinished } from "../diagnosis/workloads";
+import { memoized } from "./memoized";
+
+/** Cores, bytes and a count. */
+export interface Amounts {
+  cpu: number;
+  memory: number;
+  pods: number;
+}
+
+/** The room of one node. */
+export interface NodeCapacity {
+  name: string;
+  state: "Ready" | "Cordoned" | "Not ready";
+  allocatable: Amounts;
+  /** What pods request or what is in use, whichever is more: few wasm pods request anything. */
+  taken: Amounts;
+}
+
+/** Those that take no pods first, then the fullest. */
+export function capacityOf(
+  nodes: readonly Node[],
+  pods: readonly Pod[],
+  usage: ReadonlyMap<string, Omit<Amounts, "pods">>,
+): NodeCapacity[] {
+  const byName = new Map<string, NodeCapacity>();
+  for (const node of nodes) {
+    const state = !isNodeReady(node) ? "Not ready" : node.spec?.unschedulable ? "Cordoned" : "Ready";
+    const { name } = node.metadata;
+    byName.set(name, { name, state, allocatable: allocatableOf(node), taken: { cpu: 0, memory: 0, pods: 0 } });
+  }
+  for (const pod of pods) {
+    const node = byName.get(pod.spec.nodeName ?? "");
+    if (node && !isPodFinished(pod)) add(node.taken, requestsOf(pod));
+  }
+  for (const { name, taken } of byName.values()) {
+    for (const measure of ["cpu", "memory"] as const)
+      taken[measure] = Math.max(taken[measure], usage.get(name)?.[measure] ?? 0);
+  }
+  const rank = ({ state, taken, allocatable }: NodeCapacity) =>
+    state === "Ready"
+      ? Math.max(...(["cpu", "memory", "pods"] as const).map((it) => taken[it] / allocatable[it] || 0))
+      : 2;
+  // In steps of a tenth, so that rows do not change places with every pod.
+  const ranked = [...byName.values()].map((node) => ({ node, step: Math.floor(rank(node) * 10) }));
+  return ranked.sort((a, b) => b.step - a.step || (a.node.name < b.node.name ? -1 : 1)).map(({ node }) => node);
+}
+
+/** The sum of the nodes that take pods. */
+export function totalOf(nodes: readonly NodeCapacity[]): Pick<NodeCapacity, "allocatable" | "taken"> {
+  const total = { allocatable: { cpu: 0, memory: 0, pods: 0 }, taken: { cpu: 0, memory: 0, pods: 0 } };
+  for (const node of nodes) {
+    if (node.state !== "Ready") continue;
+    add(total.allocatable, node.allocatable);
+    add(total.taken, node.taken);
+  }
+  return total;
+}
+
+const allocatableOf = memoized(({ status }: Node): Amounts => {
+  const { cpu, memory, pods } = status?.allocatable ?? {};
+  return { cpu: parseQuantity(cpu), memory: parseQuantity(memory), pods: parseQuantity(pods) };
+});
+
+const requestsOf = memoized(
+  ({ spec }: Pod): Amounts => ({ cpu: podRequest(spec, "cpu"), memory: podRequest(spec, "memory"), pods: 1 }),
+);
+
+function add(sum: Amounts, more: Amounts): void {
+  sum.cpu += more.cpu;
+  sum.memory += more.memory;
+  sum.pods += more.pods;
+}

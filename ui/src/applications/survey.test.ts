@@ -1,0 +1,141 @@
+/** From objects to applications: who belongs to whom, their states, addresses, and the room on nodes. */
+import { expect, test } from "vitest";
+import type { Gateway, HttpRoute, Ingress, Node, Pod, Service, Workload } from "../diagnosis/objects";
+import { NOW, object, podSpec } from "../diagnosis/testing";
+import { waysOfHttpRoute, waysOfIngress } from "./addresses";
+import { type Application, IDLE_TIME, podNameMatcher, stateOf } from "./application";
+import { capacityOf } from "./capacity";
+import { type Inventory, survey } from "./survey";
+
+const template = { metadata: { labels: { app: "web" } }, spec: podSpec() };
+const READY = { conditions: [{ type: "Ready", status: "True" }] };
+const BROKEN = { containerStatuses: [{ name: "app", state: { waiting: { reason: "InvalidImageName" } } }] };
+const ownedBy = (kind: string, name: string) => ({
+  ownerReferences: [{ apiVersion: "v1", kind, name, controller: true }],
+});
+const replica = (status: object) =>
+  object<Pod>(
+    "web-b2c4d-x9z8w",
+    { spec: podSpec(), status },
+    { ...ownedBy("ReplicaSet", "web-b2c4d"), labels: { "pod-template-hash": "b2c4d" } },
+  );
+const deployment = (replicas: number, metadata: object = {}) =>
+  object<Workload>("web", { spec: { replicas, template } }, metadata);
+const service = object<Service>("web", { spec: { selector: { app: "web" }, ports: [{ port: 80 }] } });
+const backend = { service: { name: "web", port: { number: 80 } } };
+const ingress = (host: string, path = "/", spec: object = {}) =>
+  object<Ingress>("web", {
+    spec: { rules: [{ host, http: { paths: [{ path, backend }] } }], ...spec },
+    status: { loadBalancer: { ingress: [{ ip: "10.0.0.1", ports: [{ port: 8080 }, { port: 443 }] }] } },
+  });
+const only = (inventory: Inventory) => survey(inventory, NOW).applications[0] as Application;
+
+test("pods belong to their topmost owner", () => {
+  const pod = (name: string, metadata: object) => object<Pod>(name, { spec: podSpec() }, metadata);
+  const { applications } = survey(
+    {
+      deployments: [deployment(1)],
+      cronJobs: [object("nightly", { spec: { jobTemplate: { spec: { template } } } })],
+      jobs: [object("nightly-1", { spec: { template } }, ownedBy("CronJob", "nightly"))],
+      pods: [
+        replica(READY),
+        pod("a", ownedBy("Job", "nightly-1")),
+        pod("b", ownedBy("Database", "db")),
+        pod("c", ownedBy("Database", "db")),
+        pod("bare", {}),
+      ],
+    },
+    NOW,
+  );
+  expect(
+    applications.map(({ object, pods, origin }) => `${object.kind} ${object.name} ${pods.length} ${origin.path}`),
+  ).toEqual([
+    "Deployment web 1 spec.template.spec",
+    "CronJob nightly 1 spec.jobTemplate.spec.template.spec",
+    "Database db 2 spec",
+    "Pod bare 1 spec",
+  ]);
+});
+
+const sleepy = { annotations: { [IDLE_TIME]: "5m" } };
+test.each([
+  ["Running", deployment(1), [READY]],
+  ["Starting", deployment(2), [READY, {}]],
+  ["Rolling out", deployment(1, { generation: 2 }), [READY]],
+  ["Degraded", deployment(1), [READY, BROKEN]],
+  ["Failing", deployment(1), [BROKEN]],
+  ["Stopped", deployment(0), []],
+  ["Asleep", deployment(0, sleepy), []],
+  ["Waking", deployment(1, sleepy), [{}]],
+])("%s", (label, workload, statuses) => {
+  expect(stateOf(only({ deployments: [workload], pods: statuses.map(replica) })).label).toBe(label);
+});
+
+test("an application at zero keeps its Service and its addresses", () => {
+  const inventory = { deployments: [deployment(0)], pods: [], services: [service], ingresses: [ingress("a.test")] };
+  expect(only(inventory).addresses.map(({ text }) => text)).toEqual(["a.test:8080", "web.shop.svc:80"]);
+  expect(survey(inventory, NOW).problems).toEqual([]);
+});
+
+test("a Service selects nothing only if the pods are known", () => {
+  expect(survey({ services: [service], deployments: [], pods: [] }, NOW).problems).toHaveLength(1);
+  expect(survey({ services: [service], deployments: [] }, NOW).problems).toHaveLength(0);
+});
+
+test("a node that is gone is one problem, with all who suffer from it", () => {
+  const nodes = [object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } })];
+  const pods = ["x", "y"].map((name) => object<Pod>(name, { spec: podSpec({}, { nodeName: "a" }) }));
+  expect(survey({ nodes, pods }, NOW).problems).toMatchObject([
+    { title: "Node not ready", applications: [{ name: "x" }, { name: "y" }] },
+  ]);
+});
+
+test.each([
+  [ingress("a.test", "/v1.2/shop"), "http://a.test:8080/v1.2/shop"],
+  [ingress("a.test", "/api/.*"), "http://a.test:8080/api/"],
+  [ingress("a.test", "/", { tls: [{ hosts: ["*.test"] }] }), "https://a.test/"],
+  [ingress("*.test"), undefined],
+  [ingress("evil@a.test"), undefined],
+])("the address of an Ingress %#", (route, url) => {
+  expect(waysOfIngress(route)[0]?.address?.url).toBe(url);
+});
+
+test("an HTTPRoute answers at the listeners that take its hosts", () => {
+  const listeners = [
+    { name: "a", protocol: "HTTPS", port: 8443, hostname: "*.test" },
+    { name: "b", protocol: "HTTP", port: 80, hostname: "other.example" },
+  ];
+  const spec = {
+    parentRefs: [{ name: "door", namespace: "edge" }],
+    hostnames: ["a.test"],
+    rules: [{ backendRefs: [{ name: "web" }] }],
+  };
+  const ways = waysOfHttpRoute(
+    object<HttpRoute>("web", { spec }),
+    new Map([["edge/door", object<Gateway>("door", { spec: { listeners } })]]),
+  );
+  expect(ways).toMatchObject([{ service: "shop/web", address: { url: "https://a.test:8443/" } }]);
+});
+
+test("pods that are gone are told by their names", () => {
+  const names = ["web-b2c4d-bbbbb", "web-admin-b2c4d", "web-api-b2c4d-bbbbb", "web"];
+  expect(names.filter(podNameMatcher(only({ deployments: [deployment(0)] })))).toEqual(["web-b2c4d-bbbbb"]);
+});
+
+test("of a node is taken what pods request or use, whichever is more", () => {
+  const node = object<Node>("a", { status: { ...READY, allocatable: { cpu: "2", memory: "1Gi", pods: "110" } } });
+  const requests = (cpu: string) => ({ resources: { requests: { cpu, memory: "1Ki" } } });
+  const spec = podSpec(requests("250m"), {
+    nodeName: "a",
+    initContainers: [{ ...requests("250m"), restartPolicy: "Always" }, requests("1")],
+  });
+  const pods = [{}, { phase: "Succeeded" }].map((status) => object<Pod>("p", { spec, status }));
+  expect(capacityOf([node], pods, new Map([["a", { cpu: 0.1, memory: 5000 }]]))).toEqual([
+    {
+      name: "a",
+      state: "Ready",
+      allocatable: { cpu: 2, memory: 2 ** 30, pods: 110 },
+      taken: { cpu: 1.25, memory: 5000, pods: 1 },
+    },
+  ]);
+});

@@ -1,0 +1,284 @@
+/**
+ * From objects to applications and to what is wrong. This runs whenever a watch reports changes, so it looks at each
+ * object a bounded number of times, and finds things by maps.
+ */
+import type { KubeObject } from "../api/types";
+import { type Certificate, parseCertificate } from "../diagnosis/certificate";
+import { type Context, type Finding, type Reference, referenceTo } from "../diagnosis/finding";
+import { diagnoseNode } from "../diagnosis/nodes";
+import {
+  type Claim,
+  type Event,
+  type Gateway,
+  type HttpRoute,
+  type Ingress,
+  keyOf,
+  type Node,
+  type Pod,
+  type PodTemplate,
+  type Secret,
+  type Service,
+  selects,
+  timeOf,
+  type Workload,
+} from "../diagnosis/objects";
+import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "../diagnosis/routes";
+import { diagnoseClaim } from "../diagnosis/volumes";
+import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
+import { addressesOfService, type Way, waysOfHttpRoute, waysOfIngress } from "./addresses";
+import { type Application, applicationKey, desiredPods } from "./application";
+import { memoized } from "./memoized";
+
+/** The objects of some namespaces. A list that is absent is unknown, which is not the same as empty. */
+export interface Inventory {
+  pods?: readonly Pod[];
+  deployments?: readonly Workload[];
+  statefulSets?: readonly Workload[];
+  daemonSets?: readonly Workload[];
+  jobs?: readonly Workload[];
+  cronJobs?: readonly Workload[];
+  services?: readonly Service[];
+  ingresses?: readonly Ingress[];
+  httpRoutes?: readonly HttpRoute[];
+  gateways?: readonly Gateway[];
+  claims?: readonly Claim[];
+  secrets?: readonly Secret[];
+  warnings?: readonly Event[];
+  nodes?: readonly Node[];
+}
+
+/** A finding, with what suffers from it. */
+export interface Problem extends Finding {
+  /** Empty for a fault of an object that belongs to no application. */
+  applications: Reference[];
+}
+
+/** What runs, and what is wrong. */
+export interface Survey {
+  applications: Application[];
+  /** Errors first. */
+  problems: Problem[];
+}
+
+const WORKLOADS = [
+  ["deployments", "apps/v1", "Deployment"],
+  ["statefulSets", "apps/v1", "StatefulSet"],
+  ["daemonSets", "apps/v1", "DaemonSet"],
+  ["cronJobs", "batch/v1", "CronJob"],
+  ["jobs", "batch/v1", "Job"],
+] as const;
+
+/** Groups and diagnoses the objects of an inventory at the time `now`. */
+export function survey(inventory: Inventory, now: number): Survey {
+  const context = contextOf(inventory, now);
+  const applications = group(inventory);
+  const problems = new Map<string, Problem>();
+  const report: Report = (findings, sufferers) => {
+    for (const finding of findings) {
+      const key = problemKey(finding);
+      const problem = problems.get(key) ?? { ...finding, applications: [] };
+      problems.set(key, problem);
+      for (const application of sufferers) {
+        if (problem.applications.includes(application.object)) continue;
+        problem.applications.push(application.object);
+        application.findings.push(finding);
+      }
+    }
+  };
+  for (const application of applications) report(diagnose(application, context), [application]);
+  linkRoutes(inventory, linkServices(inventory, applications, report), context, report);
+  for (const claim of inventory.claims ?? []) report(listOf(diagnoseClaim(claim, context)), []);
+  for (const node of inventory.nodes ?? []) report(listOf(diagnoseNode(node)), []);
+  const order = (problem: Problem) =>
+    `${problem.severity} ${problem.object.namespace ?? ""} ${(problem.applications[0] ?? problem.object).name}`;
+  return { applications, problems: [...problems.values()].sort((a, b) => (order(a) < order(b) ? -1 : 1)) };
+}
+
+/** Findings with one key are one problem, however many suffer from it. */
+export function problemKey({ object, field, title }: Finding): string {
+  return `${applicationKey(object)} ${field} ${title}`;
+}
+
+type Report = (findings: Finding[], sufferers: Iterable<Application>) => void;
+
+function diagnose(application: Application, context: Context): Finding[] {
+  const { object, workload, pods, origin } = application;
+  if (!workload) return diagnosePods(pods, origin, context);
+  // Of a CronJob only the last run counts.
+  const run = (pod: Pod) => controllerOf(pod)?.name ?? "";
+  const last = object.kind === "CronJob" ? pods.map(run).sort().at(-1) : undefined;
+  const current = last === undefined ? pods : pods.filter((pod) => run(pod) === last);
+  return diagnoseWorkload(workload, current, desiredPods(application), origin, context);
+}
+
+function group(inventory: Inventory): Application[] {
+  const applications: Application[] = [];
+  const byOwner = new Map<string, Application>();
+  const add = (object: Reference, template: PodTemplate, origin: Application["origin"], workload?: Workload) => {
+    const application = {
+      object,
+      workload,
+      template,
+      origin,
+      pods: [],
+      services: [],
+      routes: [],
+      addresses: [],
+      findings: [],
+    };
+    applications.push(application);
+    byOwner.set(applicationKey(object), application);
+    return application as Application;
+  };
+  for (const [list, apiVersion, kind] of WORKLOADS) {
+    for (const workload of inventory[list] ?? []) {
+      const object = referenceTo(apiVersion, kind, workload);
+      const owner = controllerOf(workload);
+      const cronJob =
+        owner?.kind === "CronJob" ? byOwner.get(applicationKey({ ...owner, namespace: object.namespace })) : undefined;
+      const template = workload.spec.template ?? workload.spec.jobTemplate?.spec.template;
+      const path = workload.spec.template ? "spec.template.spec" : "spec.jobTemplate.spec.template.spec";
+      if (cronJob) byOwner.set(applicationKey(object), cronJob);
+      else if (template) add(object, template, { object, path, spec: template.spec }, workload);
+    }
+  }
+  for (const pod of inventory.pods ?? []) {
+    const { owner, key } = ownerOf(pod);
+    const known = byOwner.get(key);
+    // What is left of a deleted workload is no application.
+    if (!known && pod.metadata.deletionTimestamp && owner.kind !== "Pod") continue;
+    (known ?? add(owner, pod, { object: referenceTo("v1", "Pod", pod), path: "spec", spec: pod.spec })).pods.push(pod);
+  }
+  return applications;
+}
+
+/** A Deployment's ReplicaSets are named after it and the hash of their template, so they need not be watched. */
+const ownerOf = memoized((pod: Pod) => {
+  const { namespace, labels } = pod.metadata;
+  const controller = controllerOf(pod);
+  const suffix = `-${labels?.["pod-template-hash"]}`;
+  let owner = referenceTo("v1", "Pod", pod);
+  if (controller?.kind === "ReplicaSet" && controller.name.endsWith(suffix)) {
+    owner = { apiVersion: "apps/v1", kind: "Deployment", namespace, name: controller.name.slice(0, -suffix.length) };
+  } else if (controller && controller.kind !== "Node") {
+    owner = { apiVersion: controller.apiVersion, kind: controller.kind, namespace, name: controller.name };
+  }
+  return { owner, key: applicationKey(owner) };
+});
+
+/** Gives applications their Services. Returns the applications behind each Service. */
+function linkServices(inventory: Inventory, applications: Application[], report: Report): Map<string, Application[]> {
+  const byLabel = new Map<string, Application[]>();
+  const byNamespace = new Map<string, Application[]>();
+  for (const application of applications) {
+    const { namespace = "" } = application.object;
+    append(byNamespace, namespace, application);
+    for (const label of Object.entries(application.template.metadata?.labels ?? {}))
+      append(byLabel, `${namespace} ${label}`, application);
+  }
+  const nodeAddress = inventory.nodes?.[0]?.status?.addresses?.find(({ type }) => type.endsWith("IP"))?.address;
+  const backends = new Map<string, Application[]>();
+  for (const service of inventory.services ?? []) {
+    const { namespace = "", annotations } = service.metadata;
+    const { selector = {} } = service.spec;
+    const candidates = Object.entries(selector).map((label) => byLabel.get(`${namespace} ${label}`) ?? []);
+    if (candidates.length === 0) continue;
+    const neighbours = byNamespace.get(namespace) ?? [];
+    const fewest = candidates.reduce((a, b) => (b.length < a.length ? b : a));
+    let selected = fewest.filter(({ template }) => selects(selector, template.metadata?.labels));
+    // Controllers add labels of their own to pods.
+    if (selected.length === 0)
+      selected = neighbours.filter(({ pods }) => pods.some((pod) => selects(selector, pod.metadata.labels)));
+    backends.set(keyOf(service), selected);
+    for (const application of selected) {
+      application.services.push(service);
+      application.addresses.push(...addressesOfService(service, nodeAddress));
+    }
+    // A custom resource that is at zero has neither pods nor a template here, but its Service is marked.
+    const isInDoubt =
+      !inventory.pods || !inventory.deployments || annotations?.["scale.coracle.dev/activation"] !== undefined;
+    if (selected.length === 0 && isInDoubt) continue;
+    const others = () => neighbours.map(({ template }) => template.metadata?.labels ?? {});
+    report(
+      diagnoseService(
+        service,
+        selected.map(({ template }) => template),
+        others,
+      ),
+      selected,
+    );
+  }
+  return backends;
+}
+
+function linkRoutes(
+  inventory: Inventory,
+  backends: Map<string, Application[]>,
+  context: Context,
+  report: Report,
+): void {
+  const link = (ways: Way[], findings: Finding[]) => {
+    const reached = new Set<Application>();
+    for (const { service, via, address } of ways.toReversed()) {
+      for (const application of backends.get(service) ?? []) {
+        if (!reached.has(application)) application.routes.push(via);
+        reached.add(application);
+        // The addresses of routes come before those of Services.
+        if (address && !application.addresses.some(({ url }) => url && url === address.url))
+          application.addresses.unshift(address);
+      }
+    }
+    report(findings, reached);
+  };
+  const gateways = byKey(inventory.gateways ?? []);
+  for (const ingress of inventory.ingresses ?? []) link(waysOfIngress(ingress), diagnoseIngress(ingress, context));
+  for (const route of inventory.httpRoutes ?? []) link(waysOfHttpRoute(route, gateways), diagnoseHttpRoute(route));
+  for (const gateway of gateways.values()) report(diagnoseGateway(gateway, context), []);
+}
+
+const NONE: never[] = [];
+
+function contextOf(inventory: Inventory, now: number): Context {
+  const warnings = warningsByUid(inventory.warnings ?? NONE);
+  return {
+    now,
+    events: (object) => warnings.get(object.metadata.uid) ?? NONE,
+    nodes: nodesByName(inventory.nodes ?? NONE),
+    claims: inventory.claims && byKey(inventory.claims),
+    services: inventory.services && byKey(inventory.services),
+    certificates: inventory.secrets && certificatesOf(inventory.secrets),
+  };
+}
+
+const warningsByUid = memoized((warnings: readonly Event[]) => {
+  const byUid = new Map<string, Event[]>();
+  for (const event of warnings) append(byUid, event.involvedObject.uid ?? "", event);
+  // Times are whole seconds; within one, the later in the list is the newer.
+  for (const events of byUid.values()) events.reverse().sort((a, b) => timeOf(b) - timeOf(a));
+  return byUid;
+});
+
+const nodesByName = memoized((nodes: readonly Node[]) => new Map(nodes.map((node) => [node.metadata.name, node])));
+
+const certificatesOf = memoized(
+  (secrets: readonly Secret[]) =>
+    new Map<string, Certificate | null>(secrets.map((it) => [keyOf(it), parseCertificate(it.data?.["tls.crt"])])),
+);
+
+function byKey<T extends KubeObject>(objects: readonly T[]): Map<string, T> {
+  return new Map(objects.map((object) => [keyOf(object), object]));
+}
+
+function controllerOf({ metadata }: KubeObject) {
+  return metadata.ownerReferences?.find((owner) => owner.controller);
+}
+
+function append<T>(map: Map<string, T[]>, key: string, value: T): void {
+  const list = map.get(key);
+  if (list) list.push(value);
+  else map.set(key, [value]);
+}
+
+function listOf(finding: Finding | undefined): Finding[] {
+  return finding ? [finding] : [];
+}

@@ -1,0 +1,98 @@
+/** Follows the objects that applications are made of. */
+import { useEffect, useMemo, useState } from "react";
+import { useCan } from "../api/access";
+import type { ApiError } from "../api/client";
+import { findById, useDiscovery } from "../api/discovery";
+import { type Selection, useList } from "../api/hooks";
+import * as resources from "../api/resources";
+import type {
+  Claim,
+  Event,
+  Gateway,
+  HttpRoute,
+  Ingress,
+  Node,
+  Pod,
+  Secret,
+  Service,
+  Workload,
+} from "../diagnosis/objects";
+import { type Inventory, type Survey, survey } from "./survey";
+
+/** Some findings come with time alone, such as the end of a certificate. */
+const CLOCK_MS = 5000;
+
+/** A survey as it is now. */
+export interface LiveSurvey extends Survey {
+  inventory: Inventory;
+  loading: boolean;
+  /** Why pods cannot be listed. Of other lists the survey does without. */
+  error?: ApiError;
+}
+
+/** The applications of a namespace, or of all with the empty one. */
+export function useSurvey(namespace: string): LiveSurvey {
+  const scope = { namespace };
+  const { resources: served } = useDiscovery();
+  const core = {
+    pods: useList<Pod>(resources.PODS, scope),
+    deployments: useList<Workload>(resources.DEPLOYMENTS, scope),
+    statefulSets: useList<Workload>(resources.STATEFUL_SETS, scope),
+    daemonSets: useList<Workload>(resources.DAEMON_SETS, scope),
+    jobs: useList<Workload>(resources.JOBS, scope),
+    cronJobs: useList<Workload>(resources.CRON_JOBS, scope),
+    services: useList<Service>(resources.SERVICES, scope),
+    ingresses: useList<Ingress>(resources.INGRESSES, scope),
+  };
+  const httpRoutes = useIfAllowed<HttpRoute>(findById(served, "httproutes.gateway.networking.k8s.io"), scope);
+  // A route's Gateway is often in another namespace.
+  const gatewayResource =
+    httpRoutes?.length || !namespace ? findById(served, "gateways.gateway.networking.k8s.io") : undefined;
+  const allGateways = useIfAllowed<Gateway>(gatewayResource, {});
+  const gateways = useIfAllowed<Gateway>(allGateways ? undefined : gatewayResource, scope) ?? allGateways;
+  // Secrets are not read without need.
+  const hasTls =
+    core.ingresses.items.some(({ spec }) => spec.tls) ||
+    gateways?.some(({ spec }) => spec.listeners.some(({ tls }) => tls));
+  const loading = Object.values(core).some((list) => list.loading);
+  const inventory: Inventory = {
+    ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, known<unknown>(list)])),
+    httpRoutes,
+    gateways,
+    claims: known(useList<Claim>(resources.CLAIMS, scope)),
+    warnings: known(useList<Event>(resources.EVENTS, { namespace, fieldSelector: "type=Warning" })),
+    secrets: useIfAllowed<Secret>(hasTls ? resources.SECRETS : undefined, {
+      namespace,
+      fieldSelector: "type=kubernetes.io/tls",
+    }),
+    nodes: useIfAllowed<Node>(resources.NODES, {}),
+  };
+  const now = useNow();
+  const { error } = core.pods;
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the inventory is new at each rendering, its lists are not
+  return useMemo(
+    () => ({ ...survey(loading ? {} : inventory, now), inventory, loading, error }),
+    [...Object.values(inventory), now, loading, error],
+  );
+}
+
+/** For lists that many users may not read: asking first spares them a refused request. */
+function useIfAllowed<T>(resource: resources.Resource | undefined, selection: Selection) {
+  const isAllowed = useCan("list", resource ?? resources.PODS, { namespace: selection.namespace || undefined });
+  const list = useList<T>(isAllowed ? resource : undefined, selection);
+  return isAllowed && resource ? known(list) : undefined;
+}
+
+/** Stale items are better than none while the server is away. */
+function known<T>(list: { items: readonly T[]; loading: boolean; error?: ApiError }): readonly T[] | undefined {
+  return list.loading || (list.error && list.items.length === 0) ? undefined : list.items;
+}
+
+function useNow(): number {
+  const [now, setNow] = useState(Date.now);
+  useEffect(() => {
+    const timer = setInterval(() => setNow(Date.now()), CLOCK_MS);
+    return () => clearInterval(timer);
+  }, []);
+  return now;
+}

@@ -1,0 +1,73 @@
+/** What a module may touch, and what it cannot, by its imports. */
+import "./wasm.css";
+import {
+  AlignLeft,
+  Clock,
+  Database,
+  Dices,
+  FolderOpen,
+  Globe,
+  type LucideIcon,
+  Network,
+  Plug,
+  SquareTerminal,
+  Variable,
+} from "lucide-react";
+import { Notice } from "../components";
+import { type Capability, capabilitiesOf, type Module } from "./module";
+
+const ICONS: Record<Capability["id"], LucideIcon> = {
+  files: FolderOpen,
+  sockets: Network,
+  accept: Plug,
+  http: Globe,
+  environment: Variable,
+  values: Database,
+  processes: SquareTerminal,
+  clocks: Clock,
+  random: Dices,
+  basics: AlignLeft,
+};
+
+/** Each capability opens to the imports that grant it. */
+export function Capabilities({ module }: { module: Module }) {
+  const { capabilities, unknown } = capabilitiesOf(module.imports);
+  const absent = capabilities.filter(({ imports }) => imports.length === 0);
+  return (
+    <div className="capabilities">
+      {unknown.length > 0 && (
+        <Notice tone="warn" title="It imports what the runtime does not offer, and will not start.">
+          <code>{unknown.slice(0, 8).join(", ")}</code>
+        </Notice>
+      )}
+      <ul aria-label="What it may touch">
+        {capabilities.map(({ id, title, allows, imports }) => {
+          const Icon = ICONS[id];
+          return (
+            imports.length > 0 && (
+              <li key={id}>
+                <details>
+                  <summary>
+                    <Icon />
+                    <strong>{title}</strong>
+                    <span className="muted">{allows}</span>
+                    <span className="capability-count">
+                      {imports.length === 1 ? "1 import" : `${imports.length} imports`}
+                    </span>
+                  </summary>
+                  <pre>{imports.join("\n")}</pre>
+                </details>
+              </li>
+            )
+          );
+        })}
+      </ul>
+      {absent.length > 0 && (
+        <p className="muted">
+          <strong>Out of its reach:</strong>{" "}
+          {absent.map(({ title }) => title.replace(/^./, (first) => first.toLowerCase())).join(", ")}.
+        </p>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,125 @@
+/** Shows what a dropped module may touch, asks for what `coracle run` takes as flags, and deploys it. */
+import { type FormEvent, useState } from "react";
+import { useLocation } from "wouter";
+import { useAction, useAsync, useMetadata } from "../api/hooks";
+import { DEPLOYMENTS } from "../api/resources";
+import { applicationKey, applicationRoute } from "../applications/application";
+import { BYTES } from "../charts/units";
+import { Button, Dialog, ErrorNotice, Loading, Notice, Select, TextField } from "../components";
+import { useNamespace } from "../session/namespace";
+import { Capabilities } from "./Capabilities";
+import { justDeployed } from "./DropTarget";
+import { deploy, inspect } from "./deploy";
+import { MANAGED_BY, mistakesOf, nameOf, type Settings } from "./manifest";
+import { describeModule } from "./module";
+
+const ISSUERS = [
+  { id: "", label: "None: HTTPS is self-signed" },
+  { id: "cluster", label: "The cluster (.localhost, .test)" },
+  { id: "acme", label: "The ACME server" },
+];
+const DEFAULTS = { hosts: "", port: "", environment: "", args: "", replicas: "", idleTime: "", issuer: "" };
+
+/** Goes on to the application's page when its objects are applied. */
+export function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
+  const namespace = useNamespace() || "default";
+  const [, navigate] = useLocation();
+  const [settings, setSettings] = useState<Settings>({ ...DEFAULTS, name: nameOf(file.name), namespace });
+  const { value: module, error, loading } = useAsync(namespace, (signal) => inspect(file, namespace, signal));
+  const action = useAction();
+  const isValid = !Object.values(mistakesOf(settings)).some(Boolean);
+  const submit = (event: FormEvent) => {
+    event.preventDefault();
+    if (!isValid || action.pending) return;
+    void action.run(async () => {
+      await deploy(file, settings);
+      const application = { ...settings, kind: DEPLOYMENTS.kind };
+      justDeployed.set(applicationKey(application));
+      onClose();
+      navigate(applicationRoute(application));
+    });
+  };
+  // Rights in another namespace may be better.
+  const isUseless = error !== undefined && error.code !== 403;
+  return (
+    <Dialog title={`Deploy ${file.name}`} onClose={onClose} wide={!isUseless}>
+      <ErrorNotice error={error} action={`push modules in ${namespace}`} />
+      {!isUseless && (
+        <form className="stack" onSubmit={submit} noValidate>
+          <div className="deploy">
+            <Fields settings={settings} onChange={setSettings} />
+            <section className="deploy-module" aria-label="The module">
+              {loading && <Loading />}
+              {module && (
+                <>
+                  <h3>What it may touch</h3>
+                  <p className="module-summary muted">{`${describeModule(module)} · ${BYTES.format(module.bytes)}`}</p>
+                  <Capabilities module={module} />
+                </>
+              )}
+            </section>
+          </div>
+          {isValid && !action.pending && <Replacement settings={settings} />}
+          <ErrorNotice error={action.error} action={`deploy in ${settings.namespace}`} />
+          <div className="dialog-actions">
+            <Button onPress={onClose}>Cancel</Button>
+            <Button variant="primary" type="submit" isDisabled={!isValid} isPending={action.pending}>
+              Deploy
+            </Button>
+          </div>
+        </form>
+      )}
+    </Dialog>
+  );
+}
+
+function Fields({ settings, onChange }: { settings: Settings; onChange: (settings: Settings) => void }) {
+  const mistakes = mistakesOf(settings);
+  const field = (name: keyof Settings) => ({
+    value: settings[name],
+    onChange: (value: string) => onChange({ ...settings, [name]: value }),
+    validate: () => mistakes[name],
+    validationBehavior: "aria" as const,
+  });
+  return (
+    <div className="stack">
+      <div className="field-pair">
+        <TextField label="Name" autoFocus {...field("name")} />
+        <TextField label="Namespace" {...field("namespace")} />
+      </div>
+      <TextField label="Host" placeholder={`${settings.name}.localhost`} {...field("hosts")} />
+      <TextField label="Environment" multiline placeholder="NAME=VALUE, one a line" {...field("environment")} />
+      <details className="deploy-more">
+        <summary>Port, scaling, certificate, arguments</summary>
+        <div className="stack">
+          <div className="field-pair">
+            <TextField label="Port" placeholder="8080" inputMode="numeric" {...field("port")} />
+            <TextField label="Pods" placeholder="1" inputMode="numeric" {...field("replicas")} />
+          </div>
+          <TextField label="Scale to zero after" placeholder="Never; or such as 5m" {...field("idleTime")} />
+          <Select
+            label="Certificate from"
+            showLabel
+            options={ISSUERS}
+            value={settings.issuer}
+            onChange={field("issuer").onChange}
+          />
+          <TextField label="Arguments" multiline placeholder="One a line" {...field("args")} />
+        </div>
+      </details>
+    </div>
+  );
+}
+
+/** Applying takes away what the version before had and this one has not, which should be no surprise. */
+function Replacement({ settings }: { settings: Settings }) {
+  // The watch is that of the chosen namespace, so that typing opens no others.
+  const { items } = useMetadata(DEPLOYMENTS, { namespace: useNamespace(), labelSelector: MANAGED_BY.join("=") });
+  if (!items.some(({ metadata }) => metadata.name === settings.name && metadata.namespace === settings.namespace))
+    return null;
+  return (
+    <Notice tone="info">
+      This replaces the {settings.name} that runs, with its hosts, environment and other settings.
+    </Notice>
+  );
+}

@@ -1,0 +1,73 @@
+/** Takes a file that is dropped anywhere on the console, or chosen by a button, to the dialog that deploys it. */
+import "./wasm.css";
+import { Upload } from "lucide-react";
+import { lazy, Suspense, useEffect, useState } from "react";
+import { Button } from "../components";
+import { Store, useStore } from "../store";
+
+const DeployDialog = lazy(async () => ({ default: (await import("./DeployDialog")).DeployDialog }));
+const chosen = new Store<File | undefined>(undefined);
+
+/** The key of the application that was deployed last, until its page has asked it for an answer. */
+export const justDeployed = new Store("");
+
+/** Opens the browser's dialog for files. */
+export function chooseModule(): void {
+  const input = Object.assign(document.createElement("input"), { type: "file", accept: ".wasm" });
+  input.onchange = () => chosen.set(input.files?.[0]);
+  input.click();
+}
+
+/** What the keyboard has in place of dropping. */
+export function DeployButton() {
+  return (
+    <Button variant="primary" icon={Upload} onPress={chooseModule}>
+      Deploy a module
+    </Button>
+  );
+}
+
+/** Rendered once, by the shell. */
+export function DropTarget() {
+  const file = useStore(chosen);
+  const [isOver, setOver] = useState(false);
+  useEffect(() => {
+    const abort = new AbortController();
+    // Every element on the way is entered and left.
+    let depth = 0;
+    const listen = (type: "dragenter" | "dragleave" | "dragover" | "drop", handle: (event: DragEvent) => void) => {
+      const listener = (event: DragEvent) => {
+        if (!event.dataTransfer?.types.includes("Files")) return;
+        event.preventDefault();
+        event.stopPropagation();
+        handle(event);
+        setOver(depth > 0);
+      };
+      window.addEventListener(type, listener, { signal: abort.signal, capture: true });
+    };
+    listen("dragenter", () => depth++);
+    listen("dragleave", () => depth--);
+    listen("dragover", () => {});
+    listen("drop", ({ dataTransfer }) => {
+      depth = 0;
+      chosen.set(dataTransfer?.files[0]);
+    });
+    return () => {
+      abort.abort();
+      chosen.set(undefined);
+    };
+  }, []);
+  return (
+    <Suspense>
+      {isOver && (
+        <div className="drop-target">
+          <Upload />
+          Drop a .wasm file to deploy it
+        </div>
+      )}
+      {file && (
+        <DeployDialog key={`${file.name} ${file.lastModified}`} file={file} onClose={() => chosen.set(undefined)} />
+      )}
+    </Suspense>
+  );
+}

@@ -1,0 +1,58 @@
+/** A workload that scales to zero, as it happens: where it is in its cycle, and its last steps. */
+import "./wasm.css";
+import { Activity, Moon, Sunrise } from "lucide-react";
+import { useList } from "../api/hooks";
+import { EVENTS } from "../api/resources";
+import type { State } from "../applications/application";
+import { Age, Card } from "../components";
+import { type Event, timeOf, type Workload } from "../diagnosis/objects";
+
+const STEPS_SHOWN = 4;
+const STEPS: Record<string, string> = {
+  Activated: "Woke up",
+  SuccessfulRescale: "Scaled",
+  ScaledToZero: "Fell asleep",
+  FailedActivation: "Could not wake",
+  InvalidScaleToZero: "Cannot scale as asked",
+};
+
+/** `idleTime` is the value of the workload's annotation. */
+export function ScaleToZero({ workload, state, idleTime }: { workload: Workload; state: State; idleTime: string }) {
+  const { namespace, uid } = workload.metadata;
+  const events = useList<Event>(EVENTS, { namespace, fieldSelector: `involvedObject.uid=${uid}` }).items;
+  const steps = events
+    .filter(({ reason = "" }) => Object.hasOwn(STEPS, reason))
+    .reverse()
+    .sort((a, b) => timeOf(b) - timeOf(a));
+  const current = state.desired === 0 ? 0 : state.ready === 0 ? 1 : 2;
+  const phases = [
+    { Icon: Moon, title: "Asleep", text: "No pod; the address stays" },
+    { Icon: Sunrise, title: "Waking", text: "Requests wait for a pod" },
+    { Icon: Activity, title: "Serving", text: `Until ${idleTime} without load` },
+  ];
+  return (
+    <Card title="Scale to zero">
+      <ol className="phases">
+        {phases.map(({ Icon, title, text }, index) => (
+          <li key={title} aria-current={index === current ? "step" : undefined}>
+            <Icon />
+            <strong>{title}</strong>
+            <span>{text}</span>
+          </li>
+        ))}
+      </ol>
+      <ul className="steps" aria-label="Last steps">
+        {steps.slice(0, STEPS_SHOWN).map(({ metadata, reason = "", message, lastTimestamp, eventTime, count = 1 }) => (
+          <li key={metadata.uid}>
+            <span>
+              {STEPS[reason]} <span className="muted">{count > 1 ? `${message} (${count} times)` : message}</span>
+            </span>
+            <span className="muted">
+              <Age time={lastTimestamp ?? eventTime} /> ago
+            </span>
+          </li>
+        ))}
+      </ul>
+    </Card>
+  );
+}

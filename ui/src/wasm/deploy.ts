@@ -1,0 +1,69 @@
+/** The requests that deploy a module, in the order and with the checks of `coracle run`. */
+import { can } from "../api/access";
+import { json, patch } from "../api/client";
+import { nameSelector } from "../api/hooks";
+import { apiPath, INGRESSES, type Resource } from "../api/resources";
+import type { KubeObject } from "../api/types";
+import { type Ingress, keyOf } from "../diagnosis/objects";
+import { backendsOf } from "../diagnosis/routes";
+import { hostsOf, MANAGED_BY, objectsOf, type Settings } from "./manifest";
+import type { Module } from "./module";
+
+/** The first bytes of every module and component. */
+const MAGIC = "\0asm";
+
+/** Has the server read a file, without keeping it. */
+export async function inspect(file: File, namespace: string, signal: AbortSignal): Promise<Module> {
+  if ((await file.slice(0, MAGIC.length).text()) !== MAGIC)
+    throw new Error(`${file.name} is not a WebAssembly module.`);
+  const path = modulePath(namespace, "module");
+  return (await json<{ module: Module }>(path, { method: "PUT", body: file, query: { dryRun: "All" }, signal })).module;
+}
+
+/** Pushes a module and applies its objects. Throws before it changes anything if it would take what is another's. */
+export async function deploy(file: File, settings: Settings): Promise<void> {
+  const { name, namespace } = settings;
+  await checkHosts(settings);
+  for (const { resource } of objectsOf(settings, "")) await checkOwner(resource, settings);
+  const { image } = await json<{ image: string }>(modulePath(namespace, name), { method: "PUT", body: file });
+  // First as a dry run, so that a mistake in one leaves none behind.
+  for (const dryRun of ["All", undefined]) {
+    for (const { resource, object } of objectsOf(settings, image)) {
+      await patch(apiPath(resource, namespace, name), "apply", object, {
+        fieldManager: MANAGED_BY[1],
+        force: true,
+        dryRun,
+      });
+    }
+  }
+}
+
+/** The older Ingress would go on answering for a host. */
+async function checkHosts(settings: Settings): Promise<void> {
+  const scope = (await can("list", INGRESSES)) ? undefined : settings.namespace;
+  const hosts = hostsOf(settings);
+  for (const other of await listed<Ingress>(apiPath(INGRESSES, scope))) {
+    if (keyOf(other) === `${settings.namespace}/${settings.name}`) continue;
+    const taken = backendsOf(other).find(({ host = "", path }) => path === "/" && hosts.includes(host));
+    if (taken) throw new Error(`${taken.host} belongs to the Ingress ${keyOf(other)}: choose another host.`);
+  }
+}
+
+async function checkOwner(resource: Resource, { name, namespace }: Settings): Promise<void> {
+  const [existing] = await listed<KubeObject>(apiPath(resource, namespace), nameSelector(name));
+  if (existing && existing.metadata.labels?.[MANAGED_BY[0]] !== MANAGED_BY[1]) {
+    throw new Error(`There is a ${resource.kind} ${name} that was not deployed this way: choose another name.`);
+  }
+}
+
+/** A failure here is one of applying too, and is reported then. */
+function listed<T>(path: string, fieldSelector?: string): Promise<T[]> {
+  return json<{ items: T[] }>(path, { query: { fieldSelector } }).then(
+    ({ items }) => items,
+    () => [],
+  );
+}
+
+function modulePath(namespace: string, name: string): string {
+  return `/ui/api/namespaces/${encodeURIComponent(namespace)}/modules/${encodeURIComponent(name)}`;
+}

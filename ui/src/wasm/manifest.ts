@@ -1,0 +1,120 @@
+/**
+ * The objects that `coracle run` makes of a module (crates/coracle/src/commands/run/objects.rs). A test in the browser
+ * compares the two, so that either can take over from the other.
+ */
+import { apiVersion, DEPLOYMENTS, INGRESSES, type Resource, SERVICES } from "../api/resources";
+import { IDLE_TIME } from "../applications/application";
+
+/** The label, and its value, by which its objects are told from others of the same name. The value is also their field manager. */
+export const MANAGED_BY = ["app.kubernetes.io/managed-by", "coracle-run"] as const;
+const NAME_LABEL = "app.kubernetes.io/name";
+const NAME_CHARS_MAX = 63;
+
+/** The form, as typed. Empty fields have the defaults of `coracle run`. */
+export interface Settings {
+  name: string;
+  namespace: string;
+  /** Separated by commas or spaces. */
+  hosts: string;
+  port: string;
+  /** `NAME=VALUE`, one a line. */
+  environment: string;
+  /** One a line. */
+  args: string;
+  replicas: string;
+  idleTime: string;
+  issuer: string;
+}
+
+/** The name that a file gives to its application. */
+export function nameOf(file: string): string {
+  return label(file.split(/[.:@]/)[0] ?? "");
+}
+
+/** What is wrong with each field that has a mistake. */
+export function mistakesOf(settings: Settings): Partial<Record<keyof Settings, string>> {
+  const { name, namespace, port, environment, replicas, idleTime } = settings;
+  const unless = (isGood: unknown, message: string) => (isGood ? undefined : message);
+  const badHost = hostsOf(settings).find((host) => !/^(\*\.)?[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(host));
+  const badVariable = linesOf(environment).find((line) => line.indexOf("=") < 1);
+  return {
+    name: unless(name && name === label(name), "Use lower-case letters, digits and dashes."),
+    namespace: unless(namespace && namespace === label(namespace), "This is no name of a namespace."),
+    hosts: unless(!settings.hosts.trim() || !badHost, `${badHost} is no host name.`),
+    port: unless(
+      !port || (/^\d+$/.test(port) && Number(port) > 0 && Number(port) < 65536),
+      "A port is from 1 to 65535.",
+    ),
+    environment: unless(!badVariable, `Write “${badVariable}” as NAME=VALUE.`),
+    replicas: unless(/^\d{0,9}$/.test(replicas), "This is no number of pods."),
+    idleTime: unless(!idleTime || duration(idleTime), "Write it as 30s, 5m or 1h30m."),
+  };
+}
+
+/** The host names at which it is to answer. */
+export function hostsOf({ name, hosts }: Settings): string[] {
+  const given = hosts.split(/[\s,]+/).filter(Boolean);
+  return given.length > 0 ? given : [`${name}.localhost`];
+}
+
+/** The Deployment, the Service and the Ingress, for settings without mistakes. */
+export function objectsOf(settings: Settings, image: string): { resource: Resource; object: object }[] {
+  const { name, namespace, replicas, idleTime, issuer } = settings;
+  const labels = { [NAME_LABEL]: name };
+  const entry = (resource: Resource, spec: object, annotations?: object) => {
+    const metadata = { name, namespace, labels: { ...labels, [MANAGED_BY[0]]: MANAGED_BY[1] }, annotations };
+    return { resource, object: { apiVersion: apiVersion(resource), kind: resource.kind, metadata, spec } };
+  };
+  const env = linesOf(settings.environment).map((line) => {
+    const split = line.indexOf("=");
+    return { name: line.slice(0, split).trim(), value: line.slice(split + 1) };
+  });
+  const args = linesOf(settings.args);
+  const container = {
+    name,
+    image,
+    ports: [{ name: "http", containerPort: Number(settings.port || 8080) }],
+    readinessProbe: { tcpSocket: { port: "http" } },
+    env: env.length > 0 ? env : undefined,
+    args: args.length > 0 ? args : undefined,
+  };
+  const template = { metadata: { labels }, spec: { containers: [container], enableServiceLinks: false } };
+  const hosts = hostsOf(settings);
+  const paths = [{ path: "/", pathType: "Prefix", backend: { service: { name, port: { name: "http" } } } }];
+  const rules = hosts.map((host) => ({ host, http: { paths } }));
+  const tls = issuer ? [{ hosts, secretName: `${name}-tls` }] : undefined;
+  return [
+    entry(
+      DEPLOYMENTS,
+      { selector: { matchLabels: labels }, template, replicas: replicas ? Number(replicas) : undefined },
+      idleTime ? { [IDLE_TIME]: duration(idleTime) } : undefined,
+    ),
+    entry(SERVICES, { selector: labels, ports: [{ name: "http", port: 80, targetPort: "http" }] }),
+    entry(
+      INGRESSES,
+      { ingressClassName: "coracle", rules, tls },
+      issuer ? { "gateway.coracle.dev/issuer": issuer } : undefined,
+    ),
+  ];
+}
+
+function label(text: string): string {
+  return text
+    .replace(/[^a-zA-Z0-9]/gu, "-")
+    .toLowerCase()
+    .slice(0, NAME_CHARS_MAX)
+    .replace(/^-+|-+$/g, "");
+}
+
+function linesOf(text: string): string[] {
+  return text.split(/\r?\n/).filter((line) => line.trim());
+}
+
+/** A duration in its usual form, as `1m30s` for `90s`; empty for what is none. */
+function duration(text: string): string {
+  const [, hours = 0, minutes = 0, seconds = 0] =
+    /^(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?$/.exec(text.replaceAll(" ", "")) ?? [];
+  const total = Number(hours) * 3600 + Number(minutes) * 60 + Number(seconds);
+  const parts = [Math.floor(total / 3600), Math.floor(total / 60) % 60, total % 60];
+  return parts.map((part, index) => (part > 0 ? `${part}${"hms"[index]}` : "")).join("");
+}

@@ -1,0 +1,73 @@
+/** Capabilities by imports, and the form that deploys a module. */
+import { expect, test } from "vitest";
+import { mistakesOf, nameOf, type Settings } from "./manifest";
+import { capabilitiesOf, mergeContainers, type RunningContainer } from "./module";
+
+test.each([
+  ["wasi:http/types@0.2.3", "basics"],
+  ["wasi:http/outgoing-handler@0.2.3", "http"],
+  ["wasi:cli/environment@0.2.3", "environment"],
+  ["wasi:sockets/tcp@0.2.3", "sockets"],
+  ["coracle:process/processes@0.1.0", "processes"],
+  ["coracle_sockets.connect", "sockets"],
+  ["wasi_snapshot_preview1.sock_accept", "accept"],
+  ["wasi_snapshot_preview1.path_open", "files"],
+  ["wasi_snapshot_preview1.fd_write", "basics"],
+  ["env.path_open", undefined],
+])("%s belongs to %s", (name, id) => {
+  const { capabilities, unknown } = capabilitiesOf([name]);
+  expect(capabilities.find(({ imports }) => imports.length > 0)?.id).toBe(id);
+  expect(unknown).toEqual(id ? [] : [name]);
+});
+
+test("the network is not said to be out of reach of a module that accepts connections", () => {
+  const ids = (name: string) => capabilitiesOf([name]).capabilities.map(({ id }) => id);
+  expect(ids("wasi_snapshot_preview1.sock_accept")).not.toContain("sockets");
+  expect(ids("wasi_snapshot_preview1.fd_write")).toContain("sockets");
+});
+
+test("containers of one module add up, and those of another stay apart", () => {
+  const container = (digest: string, size: number) =>
+    ({
+      name: "app",
+      module: { digest },
+      instances: 1,
+      coldStarts: size,
+      warmStarts: 0,
+      memoryBytes: size,
+      memoryPeakBytes: size,
+    }) as RunningContainer;
+  expect(mergeContainers([container("a", 2), container("a", 3), container("b", 7)])).toMatchObject([
+    { instances: 2, coldStarts: 5, memoryBytes: 5, memoryPeakBytes: 3 },
+    { instances: 1 },
+  ]);
+});
+
+test("a file gives its name", () => {
+  expect(["My_App.wasm", "-shop (1).component.wasm"].map(nameOf)).toEqual(["my-app", "shop--1"]);
+});
+
+const GOOD: Settings = {
+  name: "a",
+  namespace: "b",
+  hosts: "a.test, *.b.test",
+  port: "",
+  environment: "A=b=c\n",
+  args: "",
+  replicas: "0",
+  idleTime: "1h30m",
+  issuer: "",
+};
+test.each([
+  {},
+  { name: "A" },
+  { namespace: "../x" },
+  { hosts: "http://a" },
+  { port: "70000" },
+  { environment: "=x" },
+  { replicas: "-1" },
+  { idleTime: "5" },
+])("the mistake in %j", (change) => {
+  const mistakes = Object.entries(mistakesOf({ ...GOOD, ...change })).filter(([, message]) => message);
+  expect(mistakes.map(([field]) => field)).toEqual(Object.keys(change));
+});
