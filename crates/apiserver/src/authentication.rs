@@ -15,6 +15,7 @@ mod settings;
 mod tokens;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_api::status::Status;
@@ -35,7 +36,7 @@ use given::{GivenTokens, ReviewError};
 use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
-pub use settings::{Authentication, SettingsError};
+pub use settings::{Authentication, SettingsError, TokenAuthenticator};
 pub(crate) use tokens::{Tokens, user_of};
 
 /// How long an accepted token is believed without looking again, and so how long a deleted
@@ -58,6 +59,8 @@ pub(crate) enum TokenError {
     Issuer(#[from] IssuerTokenError),
     #[error(transparent)]
     Webhook(#[from] ReviewError),
+    #[error(transparent)]
+    Session(Status),
 }
 
 /// Finds out who asks.
@@ -67,6 +70,7 @@ pub(crate) struct Authenticator {
     given: GivenTokens,
     issuers: Vec<Issuer>,
     webhook: Option<Remote>,
+    sessions: Option<Arc<dyn TokenAuthenticator>>,
     anonymous: Option<Anonymous>,
     remembered: Mutex<HashMap<[u8; 32], (UserInfo, Instant)>>,
 }
@@ -91,6 +95,7 @@ impl Authenticator {
             given: given.map_err(SettingsError::Tokens)?.unwrap_or_default(),
             issuers: issuers.map_err(SettingsError::Configuration)?.unwrap_or_default(),
             webhook: webhook.transpose().map_err(SettingsError::Webhook)?,
+            sessions: told.sessions.clone(),
             anonymous,
             remembered: Mutex::default(),
         })
@@ -121,12 +126,18 @@ impl Authenticator {
             return Ok(UserInfo::clone(user));
         }
         let Some(token) = bearer(parts) else {
-            let is_welcome = self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
+            // Any web site can make a browser send plain HTTP to loopback: it gets nothing by that.
+            let is_welcome = !parts.extensions.get::<Peer>().is_some_and(|peer| peer.is_plain)
+                && self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
             return if is_welcome { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
         };
         self.user_of(token).await.map_err(|why| {
             tracing::debug!(%why, "a bearer token was refused");
-            Status::unauthorized()
+            match why {
+                // A store that is away for a moment must not sign everybody out.
+                TokenError::Session(status) => status,
+                _ => Status::unauthorized(),
+            }
         })
     }
 
@@ -140,6 +151,9 @@ impl Authenticator {
         }
         if let Some(user) = self.given.user(token) {
             return Ok(user.clone());
+        }
+        if let Some(user) = self.sessions.as_ref().and_then(|sessions| sessions.user_of(token)) {
+            return user.await.map_err(TokenError::Session);
         }
         let digest: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         if let Some((user, at)) = self.remembered.lock().get(&digest)
@@ -173,7 +187,7 @@ impl Authenticator {
 }
 
 /// The token of `Authorization: Bearer …`. Other schemes are no credentials here.
-fn bearer(parts: &Parts) -> Option<&str> {
+pub(crate) fn bearer(parts: &Parts) -> Option<&str> {
     let value = parts.headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.trim().split_once(' ')?;
     let token = token.trim();

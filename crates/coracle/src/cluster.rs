@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
-use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
+use crate::cli::{AcmeArgs, ConsoleArgs, RegistryArgs, SecurityArgs};
 use crate::controls::TestTools;
 use crate::datadir::{DataDir, make_private};
 use crate::images::{open_ephemeral_images, open_images, puller, pulls};
@@ -69,6 +69,8 @@ pub struct ClusterConfig {
     pub security: SecurityArgs,
     /// The cluster's own images.
     pub registry: RegistryArgs,
+    /// The web console.
+    pub console: ConsoleArgs,
     /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
     pub load_balancer_range: Option<Ipv4Net>,
     /// Where certificates for routes come from.
@@ -97,6 +99,7 @@ impl Default for ClusterConfig {
             datastore: None,
             security: SecurityArgs::default(),
             registry: RegistryArgs::default(),
+            console: ConsoleArgs::default(),
             load_balancer_range: None,
             acme: AcmeArgs::default(),
             overrides: Overrides::default(),
@@ -407,6 +410,7 @@ async fn start_servers(
         security: config.security.clone(),
         load_balancer_range: config.load_balancer_range,
         acme: config.acme.clone(),
+        console: config.console.clone(),
         test_tools: tools.clone(),
         overrides: config.overrides.clone(),
         // A port is one master's; the API server's own serves images everywhere.

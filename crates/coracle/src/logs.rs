@@ -47,9 +47,10 @@ fn has_colours(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }
 
-const OWN_CRATES: [&str; 12] = [
+const OWN_CRATES: [&str; 13] = [
     "coracle_apiserver",
     "coracle_client",
+    "coracle_console",
     "coracle_controllers",
     "coracle_images",
     "coracle_kubelet",

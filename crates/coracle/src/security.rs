@@ -54,6 +54,7 @@ impl SecurityArgs {
             tokens: text(self.token_auth_file.as_ref())?,
             configuration: text(self.authentication_config.as_ref())?,
             webhook: file(self.authentication_token_webhook_config_file.as_ref())?,
+            sessions: None,
         };
         config.authorization_webhook = file(self.authorization_webhook_config_file.as_ref())?;
         if let (Some(policy), Some(path)) = (&self.audit_policy_file, &self.audit_log_path) {

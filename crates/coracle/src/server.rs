@@ -21,7 +21,8 @@ use ipnet::Ipv4Net;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{AcmeArgs, RegistryArgs, SecurityArgs};
+use crate::cli::{AcmeArgs, ConsoleArgs, RegistryArgs, SecurityArgs};
+use crate::console::Console;
 use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
@@ -72,6 +73,8 @@ pub struct ServerConfig {
     pub security: SecurityArgs,
     /// The cluster's own images.
     pub registry: RegistryArgs,
+    /// The web console.
+    pub console: ConsoleArgs,
     /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
     pub load_balancer_range: Option<Ipv4Net>,
     /// Where certificates for routes come from.
@@ -97,6 +100,7 @@ impl ServerConfig {
 /// A running master.
 pub struct Server {
     admission: Option<Arc<Admission>>,
+    console: Option<Arc<Console>>,
     etcd_url: Option<String>,
     api: coracle_apiserver::Handle,
     pki: Arc<Pki>,
@@ -164,13 +168,14 @@ impl Server {
             let mut api = api_config(&config, &pki, fabric_ip, &store, admission.clone(), &mut renewals)?;
             let shown = controllers.clone();
             api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
-            anyhow::Ok(api)
+            let console = Console::install(&config.console, &mut api, store.kv())?;
+            anyhow::Ok((api, console))
         };
-        let started = api_config.await.and_then(|config| {
+        let started = api_config.await.and_then(|(config, console)| {
             let token_signer = secret_tokens(config.token_signer.clone());
-            Ok((coracle_apiserver::Service::new(config, store.kv())?, token_signer))
+            Ok((coracle_apiserver::Service::new(config, store.kv())?, token_signer, console))
         });
-        let (service, token_signer) = match started {
+        let (service, token_signer, console) = match started {
             Ok(started) => started,
             Err(error) => {
                 store.shutdown().await;
@@ -204,6 +209,7 @@ impl Server {
         let informers = Informers::new(watcher, stop.clone());
         let mut server = Self {
             admission,
+            console,
             etcd_url,
             api,
             pki,
@@ -231,7 +237,24 @@ impl Server {
     /// A client with all rights.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
-        self.client(UserInfo::new("kubernetes-admin", [UserInfo::MASTERS]), &agent("up"))
+        self.client(admin(), &agent("up"))
+    }
+
+    /// Where a browser on this machine finds the console, if there is one.
+    #[must_use]
+    pub fn console_url(&self) -> Option<String> {
+        self.console.as_ref().map(|_| crate::console::url(reachable(self.api.local_addr())))
+    }
+
+    /// The same for a person. On a terminal it signs the administrator in, once; a log gets no credentials.
+    #[must_use]
+    pub fn console_line(&self) -> Option<String> {
+        let (console, url) = (self.console.as_ref()?, self.console_url()?);
+        Some(if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            format!("console: {url}#code={}", console.first_code(admin()))
+        } else {
+            format!("console: {url} (`coracle ui` signs you in)")
+        })
     }
 
     /// What this process watches, with the rights of the controllers, until the master stops. Components
@@ -368,6 +391,10 @@ impl Server {
             elector.run_always(stop, work).await
         });
     }
+}
+
+fn admin() -> UserInfo {
+    UserInfo::new("kubernetes-admin", [UserInfo::MASTERS])
 }
 
 /// Who the controllers are to the API server.
@@ -509,6 +536,7 @@ fn api_config(
         faults: None,
         mount: Some(mount),
         mount_listen: config.registry.registry_port.map(|port| SocketAddr::new(config.listen.ip(), port)),
+        frontend: None,
         other_metrics: None,
         policies: Some(Arc::new(Policies::new(
             (!config.ephemeral).then(|| config.dir.join("images")).as_deref(),

@@ -43,6 +43,9 @@ pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
 pub const COMPILING: &str = "compiling ";
 /// The metric of a container's requests that it could not answer.
 pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
+
+/// The key in the `info` of a verbose ContainerStatus under which the runtime describes the module, as JSON.
+pub const MODULE_INFO: &str = "module";
 /// Metadata of the call for events: its caller makes and starts containers itself, and need only be told how
 /// they end.
 pub const ENDS_SUFFICE: &str = "coracle-ends-suffice";

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use wasmparser::{Encoding, KnownCustom, Parser, Payload};
 
+use crate::Digest;
+
 /// Values of one sort in the `producers` sections that are read; more are left out.
 const PRODUCERS_MAX: usize = 64;
 
@@ -24,6 +26,31 @@ pub struct Facts {
     pub languages: Vec<String>,
     /// Compilers and tools that made it.
     pub tools: Vec<String>,
+}
+
+/// [`Facts`], and of which bytes they are.
+#[derive(Debug, Clone, Serialize)]
+pub struct ModuleInfo {
+    /// Of the module.
+    pub digest: Digest,
+    /// Its length.
+    pub bytes: usize,
+    /// What it says about itself.
+    #[serde(flatten)]
+    pub facts: Facts,
+}
+
+impl ModuleInfo {
+    /// Reads a module or component.
+    ///
+    /// # Errors
+    /// As [`Facts::of`].
+    pub fn of(wasm: &[u8]) -> Result<Self, String> {
+        if !wasm.starts_with(b"\0asm") {
+            return Err("it does not begin as one".to_owned());
+        }
+        Ok(Self { facts: Facts::of(wasm)?, digest: Digest::of(wasm), bytes: wasm.len() })
+    }
 }
 
 impl Facts {

@@ -61,7 +61,7 @@ pub use digest::{Digest, Hasher, InvalidDigest};
 pub use disk::DiskError;
 pub use form::{FormError, Purpose};
 pub use index::OpenError;
-pub use inspect::Facts;
+pub use inspect::{Facts, ModuleInfo};
 pub use oci::{
     Descriptor, Document, HistoryStep, ImageConfig, ImageIndex, Manifest, ManifestError, Platform, RootFs,
     RunConfig, media,
@@ -70,7 +70,7 @@ pub use program::{NoProgram, PATH_DEFAULT};
 pub use pull::{
     CLUSTER_REGISTRY, ClusterRegistry, Progress, Pull, PullConfig, PullError, Puller, SignatureError,
 };
-pub use push::PushError;
+pub use push::{ModuleArtifact, PushError};
 pub use reference::{InvalidReference, Reference};
 pub use registry::RegistryError;
 pub use registry::auth::Credentials;

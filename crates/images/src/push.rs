@@ -70,8 +70,28 @@ impl Parts {
         Ok(Self { digest: *id, media_type: record.media_type, manifest: manifest.into(), blobs })
     }
 
-    /// The artifact that a module is (CNCF TAG Runtime, "Wasm OCI Artifact").
     pub(crate) fn of_module(module: Bytes) -> Self {
+        let ModuleArtifact { media_type, manifest, blobs } = ModuleArtifact::of(module);
+        let blobs = blobs.into_iter().map(|(digest, blob)| (digest, Payload::Bytes(blob))).collect();
+        Self { digest: Digest::of(&manifest), media_type, manifest, blobs }
+    }
+}
+
+/// The artifact that a module is (CNCF TAG Runtime, "Wasm OCI Artifact").
+#[derive(Debug)]
+pub struct ModuleArtifact {
+    /// That of the manifest.
+    pub media_type: String,
+    /// The manifest's text.
+    pub manifest: Bytes,
+    /// The configuration and the module.
+    pub blobs: [(Digest, Bytes); 2],
+}
+
+impl ModuleArtifact {
+    /// Always the same for the same bytes.
+    #[must_use]
+    pub fn of(module: Bytes) -> Self {
         let facts = Facts::of(&module).unwrap_or_default();
         let digest = Digest::of(&module);
         let is_component = facts.kind == "component";
@@ -100,10 +120,9 @@ impl Parts {
         };
         let text = Bytes::from(json!(manifest).to_string());
         Self {
-            digest: Digest::of(&text),
             media_type: manifest.media_type,
             manifest: text,
-            blobs: vec![(manifest.config.digest, Payload::Bytes(config)), (digest, Payload::Bytes(module))],
+            blobs: [(manifest.config.digest, config), (digest, module)],
         }
     }
 }

@@ -168,6 +168,17 @@ impl Runtime {
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
 
+    /// What the runtime says of the WebAssembly module that a container runs, if anything.
+    pub(crate) async fn container_module(
+        &self,
+        id: &str,
+    ) -> Result<Option<serde_json::Map<String, serde_json::Value>>> {
+        let request = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
+        let reply =
+            call("ContainerStatus", LOOK_LIMIT, self.runtime.container_status(Request::new(request))).await?;
+        Ok(reply.info.get(coracle_cri::MODULE_INFO).and_then(|text| serde_json::from_str(text).ok()))
+    }
+
     pub(crate) async fn run_sandbox(
         &self,
         config: cri::PodSandboxConfig,

@@ -394,6 +394,12 @@ pub fn peer_identity(certificate: &CertificateDer<'_>) -> Option<(String, Vec<St
     (!cn.is_empty()).then_some((cn, orgs))
 }
 
+/// When a certificate ends, in Unix seconds.
+#[must_use]
+pub fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {
+    Some(X509Certificate::from_der(certificate.as_ref()).ok()?.1.validity().not_after.timestamp())
+}
+
 /// The one cryptography provider of the process. Call [`install`] early so that libraries
 /// that look for a default find the same.
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {

@@ -19,7 +19,7 @@ use wasmtime::Engine;
 use crate::cost::CostError;
 use crate::cpu::Processors;
 use crate::guest::Linkers;
-use crate::program::{Code, Program, ProgramError, Source};
+use crate::program::{Code, Origin, Program, ProgramError, Source};
 use crate::{compiler, cost, engine};
 
 /// Modules that are compiled in this process at a time; each takes as many threads as there are cores.
@@ -187,11 +187,13 @@ impl Host {
         images: &coracle_images::Store,
         source: &Source,
     ) -> Result<Program, ProgramError> {
-        let code = self.compiled(images, &source.module).await?;
-        Program::new(&self.linkers, code, source)
+        let (began, module) = (std::time::Instant::now(), source.module);
+        let (code, is_cached) = self.compiled(images, &module).await?;
+        let origin = Origin { module, is_cached, took: began.elapsed(), info: Default::default() };
+        Program::new(&self.linkers, code, source, origin)
     }
 
-    /// The code of a module: that which is kept, or else compiled now.
+    /// The code of a module: that which is kept, or else compiled now; and whether it was kept.
     ///
     /// # Errors
     /// When it is not valid, or takes too much.
@@ -199,12 +201,12 @@ impl Host {
         self: &Arc<Self>,
         images: &coracle_images::Store,
         module: &Digest,
-    ) -> Result<Code, ProgramError> {
+    ) -> Result<(Code, bool), ProgramError> {
         let (host, store, id) = (Arc::clone(self), images.clone(), *module);
         let kept = in_thread(move || Ok(Code::kept(host.engine(), store.code(), &id, &host.target))).await?;
         match kept {
-            Some(code) => Ok(code),
-            None => self.compile(images, module).await,
+            Some(code) => Ok((code, true)),
+            None => Ok((self.compile(images, module).await?, false)),
         }
     }
 

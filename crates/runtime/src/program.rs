@@ -1,7 +1,10 @@
 //! A module made ready to run: compiled (or taken from the code cache) and linked. Done once per module and process;
 //! every container of the image starts from it.
 
-use coracle_images::{CodeCache, Digest, Target};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use coracle_images::{CodeCache, Digest, ModuleInfo, Target};
 use coracle_network::Bound;
 use wasmtime::component::Component;
 use wasmtime::{Engine, ExternType, InstancePre, Module, Precompiled, Store};
@@ -24,6 +27,18 @@ pub(crate) struct Program {
     pub(crate) command: Option<Command>,
     /// Answers requests, through `wasi:http/incoming-handler`.
     pub(crate) http: Option<ProxyPre<Guest>>,
+    pub(crate) origin: Origin,
+}
+
+/// Where the code of a program came from.
+pub(crate) struct Origin {
+    pub(crate) module: Digest,
+    /// Whether it was in the code cache.
+    pub(crate) is_cached: bool,
+    /// How long compiling or loading took.
+    pub(crate) took: Duration,
+    /// What the module says about itself, once somebody has asked.
+    pub(crate) info: OnceLock<Option<Box<ModuleInfo>>>,
 }
 
 /// What runs once.
@@ -125,17 +140,24 @@ impl Program {
     ///
     /// # Errors
     /// When it imports what is not offered, or has nothing to start.
-    pub(crate) fn new(linkers: &Linkers, code: Code, source: &Source) -> Result<Self, ProgramError> {
+    pub(crate) fn new(
+        linkers: &Linkers,
+        code: Code,
+        source: &Source,
+        origin: Origin,
+    ) -> Result<Self, ProgramError> {
         match (code, &source.function) {
             (Code::Component(_), Some(function)) => {
                 Err(ProgramError::Function(function.clone(), "a component says itself how it is started"))
             }
-            (Code::Component(component), None) => Self::of_component(linkers, &component),
-            (Code::Module(module), function) => Self::of_module(linkers, &module, function.as_deref()),
+            (Code::Component(component), None) => Self::of_component(linkers, &component, origin),
+            (Code::Module(module), function) => {
+                Self::of_module(linkers, &module, function.as_deref(), origin)
+            }
         }
     }
 
-    fn of_component(linkers: &Linkers, component: &Component) -> Result<Self, ProgramError> {
+    fn of_component(linkers: &Linkers, component: &Component, origin: Origin) -> Result<Self, ProgramError> {
         let engine = linkers.components.engine();
         imports::check_component(engine, component)?;
         let linked = linkers.components.instantiate_pre(component).map_err(unlinked)?;
@@ -151,10 +173,15 @@ impl Program {
         }
         let http = is_http.then(|| ProxyPre::new(linked.clone())).transpose().map_err(unlinked)?;
         let command = is_command.then(|| CommandPre::new(linked)).transpose().map_err(unlinked)?;
-        Ok(Self { command: command.map(Command::Component), http })
+        Ok(Self { command: command.map(Command::Component), http, origin })
     }
 
-    fn of_module(linkers: &Linkers, module: &Module, function: Option<&str>) -> Result<Self, ProgramError> {
+    fn of_module(
+        linkers: &Linkers,
+        module: &Module,
+        function: Option<&str>,
+        origin: Origin,
+    ) -> Result<Self, ProgramError> {
         for import in module.imports() {
             imports::check_core(import.module(), import.name())?;
         }
@@ -174,7 +201,11 @@ impl Program {
         }
         let accepts = module.imports().any(|import| import.name() == preview1::ACCEPT);
         let linked = linkers.modules.instantiate_pre(module).map_err(unlinked)?;
-        Ok(Self { command: Some(Command::Module { linked, start: start.to_owned(), accepts }), http: None })
+        Ok(Self {
+            command: Some(Command::Module { linked, start: start.to_owned(), accepts }),
+            http: None,
+            origin,
+        })
     }
 }
 

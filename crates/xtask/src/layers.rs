@@ -25,6 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-cri", &[]),
     ("coracle-images", &["coracle-pki"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
+    ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
     ("coracle-network", &["coracle-cri"]),
     ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan"]),
     (

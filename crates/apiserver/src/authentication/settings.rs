@@ -1,11 +1,17 @@
 //! What an administrator may add to the credentials that every cluster believes.
 
+use std::sync::Arc;
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use futures::future::BoxFuture;
+
 use crate::authentication::given::TokenFileError;
 use crate::authentication::oidc::ConfigurationError;
 use crate::outbound::{ConfigFile, KubeconfigError};
 
-/// Credentials that an administrator adds. All fields are the texts of files, as kube-apiserver reads
-/// them.
+/// Credentials that an administrator adds. Files are given as their texts, which are read as
+/// kube-apiserver does.
 #[derive(Clone, Default)]
 pub struct Authentication {
     /// Lines `token,user,uid,"group1,group2"` (`--token-auth-file`).
@@ -15,6 +21,14 @@ pub struct Authentication {
     /// The kubeconfig of a server that answers TokenReviews
     /// (`--authentication-token-webhook-config-file`).
     pub webhook: Option<ConfigFile>,
+    /// Knows the tokens that the console makes.
+    pub sessions: Option<Arc<dyn TokenAuthenticator>>,
+}
+
+/// A component of the program around this server that makes bearer tokens of its own.
+pub trait TokenAuthenticator: Send + Sync {
+    /// The user of a token, which is not remembered; `None` if the token is of another kind.
+    fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>>;
 }
 
 /// Which of the files of [`Authentication`] is not what it should be.

@@ -8,13 +8,17 @@ use coracle_api::user::UserInfo;
 /// Manager name of what the server writes itself.
 pub(crate) const MANAGER: &str = "kube-apiserver";
 
-/// Where a request came from over TLS, and who the client certificate says it is.
+/// Where a request came from, and who the client certificate says it is.
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     /// The client's address.
     pub(crate) address: SocketAddr,
     /// The user of the client certificate, if one was shown.
     pub(crate) certificate: Option<Arc<UserInfo>>,
+    /// When that certificate ends, in Unix seconds.
+    pub(crate) not_after_s: i64,
+    /// Whether it speaks plain HTTP, as browsers may on loopback.
+    pub(crate) is_plain: bool,
 }
 
 /// The identity of the server towards itself.

@@ -11,17 +11,18 @@ use coracle_api::user::UserInfo;
 use coracle_pki::tls::Identity;
 use coracle_pki::tokens::{Signer, Verifier};
 use futures::future::BoxFuture;
+use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
 pub use crate::admission::{PolicyRuntime, admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig};
-pub use crate::authentication::Authentication;
+pub use crate::authentication::{Authentication, TokenAuthenticator};
 pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::registry::EVENT_TTL_S;
-pub use crate::server::router::Access;
+pub use crate::server::router::{Access, Backend, Proof};
 pub use crate::storage::{Encryption, EncryptionError};
 
 /// A path beside the Kubernetes API that the program around this server answers.
@@ -55,6 +56,16 @@ pub trait Mount: Send + Sync {
 
     /// The answer to credentials that prove nothing.
     fn refuse(&self) -> Response<Body>;
+}
+
+/// A component of the program around this server that answers browsers: the web console. It gets their requests
+/// unauthenticated. A server that has one also takes plain HTTP from loopback, from those who show a token.
+pub trait Frontend: Send + Sync {
+    /// Whether a request is its own.
+    fn serves(&self, parts: &Parts) -> bool;
+
+    /// Answers it. There is no deadline.
+    fn answer(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 }
 
 /// Settings of one API server.
@@ -119,6 +130,8 @@ pub struct Config {
     pub mount: Option<Arc<dyn Mount>>,
     /// Where those paths alone are served as well, if anywhere.
     pub mount_listen: Option<SocketAddr>,
+    /// Answers browsers.
+    pub frontend: Option<Arc<dyn Frontend>>,
     /// Appends the figures of what else runs in this process to `/metrics`, in the OpenMetrics
     /// text format.
     pub other_metrics: Option<OtherMetrics>,

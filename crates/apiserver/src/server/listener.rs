@@ -17,7 +17,7 @@ use std::time::Duration;
 use axum::body::Body;
 use coracle_api::user::UserInfo;
 use coracle_gather::Gather;
-use coracle_pki::tls::peer_identity;
+use coracle_pki::tls::{not_after, peer_identity};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -27,6 +27,8 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
@@ -184,7 +186,7 @@ async fn connection(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::trace!(%address, %error, "TCP_NODELAY was refused");
     }
-    let handshake = tokio::time::timeout(shared.handshake_timeout, shared.tls.accept(stream));
+    let handshake = tokio::time::timeout(shared.handshake_timeout, handshake(&shared, stream, address));
     let stream = tokio::select! {
         () = shared.shutdown.cancelled() => return,
         done = handshake => match done {
@@ -199,14 +201,11 @@ async fn connection(
             }
         },
     };
-    let certificate = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(<[_]>::first)
-        .and_then(peer_identity)
-        .map(|(name, groups)| Arc::new(UserInfo::new(name, groups)));
-    let peer = Peer { address, certificate };
+    let tls = match &stream {
+        Either::Left(stream) => Some(stream.get_ref().1),
+        Either::Right(_) => None,
+    };
+    let peer = peer(address, tls);
     let router = shared.router.clone();
     let asked = Arc::new(AtomicBool::new(false));
     let has_asked = asked.clone();
@@ -217,7 +216,7 @@ async fn connection(
         let mut router = router.clone();
         async move { Ok::<_, Infallible>(router.call(request).await.unwrap_or_else(|never| match never {})) }
     });
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let is_http2 = tls.is_some_and(|tls| tls.alpn_protocol() == Some(b"h2"));
     let stream = TokioIo::new(Gather::new(stream, is_http2));
     let serving = shared.http.serve_connection_with_upgrades(stream, service);
     tokio::pin!(serving);
@@ -240,6 +239,37 @@ async fn connection(
     };
     if let Err(error) = outcome {
         tracing::debug!(%address, %error, "connection ended with an error");
+    }
+}
+
+/// TLS; or plain HTTP for a browser on this machine, which would warn of the cluster's certificate. Nobody else can
+/// read what goes over loopback.
+async fn handshake(
+    shared: &Shared,
+    stream: TcpStream,
+    address: SocketAddr,
+) -> io::Result<Either<TlsStream<TcpStream>, TcpStream>> {
+    let is_loopback = |address: SocketAddr| address.ip().to_canonical().is_loopback();
+    if shared.router.serves_browsers() && is_loopback(address) && is_loopback(stream.local_addr()?) {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        // A method begins with a letter, a TLS record with its type.
+        if first[0].is_ascii_uppercase() {
+            return Ok(Either::Right(stream));
+        }
+    }
+    shared.tls.accept(stream).await.map(Either::Left)
+}
+
+fn peer(address: SocketAddr, tls: Option<&rustls::ServerConnection>) -> Peer {
+    let shown = tls.and_then(|tls| tls.peer_certificates()?.first());
+    Peer {
+        address,
+        certificate: shown
+            .and_then(peer_identity)
+            .map(|(name, groups)| Arc::new(UserInfo::new(name, groups))),
+        not_after_s: shown.and_then(not_after).unwrap_or(0),
+        is_plain: tls.is_none(),
     }
 }
 

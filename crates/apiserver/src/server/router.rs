@@ -7,6 +7,7 @@
 
 mod call;
 mod dispatch;
+mod frontend;
 mod head;
 mod mount;
 mod paths;
@@ -62,6 +63,7 @@ const REASON: &str = "authorization.k8s.io/reason";
 /// The part of its time that a request may spend waiting for a place (kube-apiserver's figure).
 const WAIT_PART: u32 = 4;
 
+pub use frontend::{Backend, Proof};
 pub use mount::Access;
 
 /// The API as a `tower::Service`; clones share everything.
@@ -140,6 +142,11 @@ impl Router {
         Self(self.0.clone(), Door::Mount)
     }
 
+    /// Whether browsers are answered here.
+    pub(crate) fn serves_browsers(&self) -> bool {
+        self.1 == Door::All && self.0.config.frontend.is_some()
+    }
+
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.0.authorizer
     }
@@ -186,6 +193,9 @@ impl Front {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
+        if parts.headers.contains_key(UPGRADE) {
+            websocket::restore_headers(&mut parts, &info);
+        }
         let audit_id = audit_id(&parts);
         if let Some(audit) = &self.audit {
             parts.extensions.insert(audit.record(audit_id.to_str().unwrap_or_default()));
@@ -238,8 +248,21 @@ impl Front {
     }
 
     /// Everything that may refuse the request, then the handler.
-    async fn steps(&self, parts: &Parts, info: &RequestInfo, body: Body) -> Result<Response<Body>, Status> {
-        refuse_other_sites(parts)?;
+    async fn steps(
+        self: &Arc<Self>,
+        parts: &Parts,
+        info: &RequestInfo,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
+        // A page has been through the frontend, and is let in by its ticket, whichever site it is.
+        if parts.extensions.get::<proxy::PagePrefix>().is_none() {
+            if let Some(frontend) = self.config.frontend.as_ref().filter(|frontend| frontend.serves(parts)) {
+                return Ok(frontend
+                    .answer(Backend(self.clone()), Request::from_parts(parts.clone(), body))
+                    .await);
+            }
+            refuse_other_sites(parts)?;
+        }
         if let Some(mount) = self.mount(&info.path) {
             return Ok(mount::pass(self, mount, parts, info, body).await);
         }

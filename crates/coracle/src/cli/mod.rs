@@ -3,6 +3,7 @@
 
 mod acme;
 mod certs;
+mod console;
 mod controls;
 mod diagnosis;
 mod envtest;
@@ -26,6 +27,7 @@ use clap_complete::Shell;
 use crate::logs::Format;
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
+pub use console::{ConsoleArgs, UiArgs};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use envtest::{EnvtestArgs, EnvtestCommand};
@@ -64,6 +66,8 @@ pub enum Command {
     Up(Up),
     /// Deploy a .wasm file or an image behind a host name, and say where it answers.
     Run(RunArgs),
+    /// Open the web console, signed in as the user of the kubeconfig.
+    Ui(UiArgs),
     /// Run a master: store, API server, controllers and scheduler.
     Server(Server),
     /// Run a worker: kubelet, runtime, proxy and gateway.

@@ -52,6 +52,9 @@ pub struct Server {
     /// The cluster's own images.
     #[command(flatten)]
     pub registry: RegistryArgs,
+    /// The web console.
+    #[command(flatten)]
+    pub console: super::ConsoleArgs,
     /// What the controllers hand out.
     #[command(flatten)]
     pub controllers: ControllerArgs,

@@ -60,6 +60,9 @@ pub struct Up {
     /// The cluster's own images.
     #[command(flatten)]
     pub registry: RegistryArgs,
+    /// The web console.
+    #[command(flatten)]
+    pub console: super::ConsoleArgs,
     /// What the controllers hand out.
     #[command(flatten)]
     pub controllers: ControllerArgs,

@@ -15,6 +15,7 @@ mod secrets;
 mod server;
 mod store;
 mod token;
+mod ui;
 mod up;
 
 use std::future::Future;
@@ -38,6 +39,7 @@ pub fn run(command: Command) -> Result<()> {
     match command {
         Command::Up(arguments) => block_on(up::run(arguments)),
         Command::Run(arguments) => block_on(run::run(arguments)),
+        Command::Ui(arguments) => block_on(ui::run(arguments)),
         Command::Server(arguments) => block_on(server::run(arguments, true)),
         Command::Apiserver(arguments) => block_on(server::run(arguments, false)),
         Command::Agent(arguments) => block_on(nodes::agent(arguments)),

@@ -36,6 +36,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security,
         registry: arguments.registry,
+        console: arguments.console,
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme,
         overrides: Overrides::default(),
@@ -52,6 +53,9 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
     }
     if let Some(address) = server.registry_address() {
         println!("images: {address}");
+    }
+    if let Some(line) = server.console_line() {
+        println!("{line}");
     }
     let ended = tokio::select! {
         error = server.failed() => Err(error),

@@ -60,6 +60,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         datastore: Datastore::from_arguments(&arguments.datastore),
         security: arguments.security,
         registry: arguments.registry,
+        console: arguments.console,
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme,
         node: arguments.node.settings(),
@@ -106,6 +107,7 @@ fn ready_json(cluster: &Cluster, agents: u16) -> String {
     let ready = serde_json::json!({
         "kubeconfig": cluster.kubeconfig_path().to_string_lossy(),
         "server": cluster.servers().first().map(Server::url),
+        "console": cluster.servers().first().and_then(Server::console_url),
         "dataDir": cluster.data_dir().to_string_lossy(),
         "nodeIPs": (0..agents).map(|index| cluster.node_ip(index.into())).collect::<Vec<_>>(),
         "pid": std::process::id(),
@@ -116,10 +118,10 @@ fn ready_json(cluster: &Cluster, agents: u16) -> String {
 fn ready_text(cluster: &Cluster, progress: Progress) -> String {
     let (kubeconfig, elapsed_ms) = (cluster.kubeconfig_path().display(), progress.elapsed_ms());
     let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
-    match cluster.servers().first().and_then(Server::registry_address) {
-        Some(address) => format!("{text}\nimages: {address}"),
-        None => text,
-    }
+    let first = cluster.servers().first();
+    let images = first.and_then(Server::registry_address).map(|address| format!("images: {address}"));
+    let lines = [Some(text), images, first.and_then(Server::console_line)];
+    lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
 fn read_fake_spec(file: &std::path::Path) -> Result<coracle_kubelet::FakeSpec> {

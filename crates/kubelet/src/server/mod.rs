@@ -6,6 +6,7 @@
 mod connect;
 mod container_logs;
 mod log_files;
+mod modules;
 mod numbers;
 mod streams;
 
@@ -149,6 +150,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/metrics/resource", get(numbers::resource))
         .route("/metrics/probes", get(numbers::probes))
         .route("/stats/summary", get(numbers::summary))
+        .route("/modules/{namespace}/{pod}", get(modules::serve))
         .route("/configz", get(numbers::configz))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/logs", get(log_files::serve))

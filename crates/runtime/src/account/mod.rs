@@ -26,6 +26,8 @@ pub(crate) struct Account {
     pod: Arc<Pool>,
     requests: Requests,
     instances: AtomicU64,
+    cold_starts: AtomicU64,
+    warm_starts: AtomicU64,
     traffic: Arc<Traffic>,
 }
 
@@ -41,6 +43,8 @@ impl Account {
             pod,
             requests: Requests::default(),
             instances: AtomicU64::new(0),
+            cold_starts: AtomicU64::new(0),
+            warm_starts: AtomicU64::new(0),
             traffic: Arc::default(),
         };
         account.set_memory_limit(memory_limit);
@@ -94,6 +98,21 @@ impl Account {
 
     pub(crate) fn count_instance(&self) {
         self.instances.fetch_add(1, Ordering::Relaxed);
+        self.cold_starts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many instances were made.
+    pub(crate) fn cold_starts(&self) -> u64 {
+        self.cold_starts.load(Ordering::Relaxed)
+    }
+
+    /// How many requests found an instance that waited.
+    pub(crate) fn warm_starts(&self) -> u64 {
+        self.warm_starts.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_warm_start(&self) {
+        self.warm_starts.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn forget_instance(&self) {

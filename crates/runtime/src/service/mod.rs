@@ -3,6 +3,7 @@
 
 mod filter;
 mod images;
+mod module;
 mod runtime;
 mod stats;
 mod streams;

@@ -264,10 +264,11 @@ impl RuntimeService for Cri {
         &self,
         request: Request<cri::ContainerStatusRequest>,
     ) -> Reply<cri::ContainerStatusResponse> {
-        let container = self.node.container(&request.into_inner().container_id)?;
+        let request = request.into_inner();
+        let container = self.node.container(&request.container_id)?;
         Ok(Response::new(cri::ContainerStatusResponse {
             status: Some(Container::status(&container)),
-            info: HashMap::new(),
+            info: if request.verbose { super::module::info(&container).await } else { HashMap::new() },
         }))
     }
 

@@ -121,6 +121,10 @@ impl Workload {
         &self.host
     }
 
+    pub(crate) fn program(&self) -> &Arc<Program> {
+        &self.program
+    }
+
     pub(crate) fn images(&self) -> &coracle_images::Store {
         &self.images
     }

@@ -269,7 +269,10 @@ impl Inner {
         sender: ResponseSender,
     ) -> Result<(), (Failure, String)> {
         let mut instance = match self.idle.take() {
-            Some(instance) => instance,
+            Some(instance) => {
+                self.workload.account().count_warm_start();
+                instance
+            }
             None => self.instantiate().await?,
         };
         let store = &mut instance.store;

@@ -1,11 +1,13 @@
 //! Requests that others answer: by the `proxy` subresource of pods, services and nodes as they are,
 //! but for who sent them; by extension servers with who sent them.
 //!
-//! What pods, services and nodes answer is rewritten so that their links lead through the proxy ([`page`]).
+//! What pods, services and nodes answer is rewritten so that their links lead through the proxy ([`page`]),
+//! and browsers run it in a [`sandbox`].
 
 mod html;
 mod links;
 mod page;
+mod sandbox;
 
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +46,11 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Beginning of the headers by which an extension server is told who asks.
 const REMOTE: &str = "x-remote-";
 
+/// A request extension: where a browser sees the root of a page that the console opened. It is empty for one on a
+/// host of its own.
+#[derive(Clone)]
+pub(super) struct PagePrefix(pub(super) String);
+
 /// Whether a request is to be passed on.
 pub(super) fn concerns(info: &RequestInfo) -> bool {
     info.subresource.as_deref() == Some("proxy")
@@ -81,6 +88,11 @@ pub(super) async fn pass(
     user: &UserInfo,
     body: Body,
 ) -> Result<Response<Body>, Status> {
+    let shown_at = parts.extensions.get::<PagePrefix>().map(|prefix| prefix.0.as_str());
+    let shares_origin = shown_at != Some("");
+    if shares_origin {
+        sandbox::refuse_code(parts)?;
+    }
     registry.admit_connection(info, user, &told(info)).await?;
     let named = info.name.as_deref().unwrap_or_default();
     let (scheme, name, port) = target(named).ok_or_else(|| {
@@ -95,7 +107,7 @@ pub(super) async fn pass(
         return Ok(redirect);
     }
     let mut links = Links {
-        prefix: prefix(parts.uri.path(), info).to_owned(),
+        prefix: shown_at.unwrap_or_else(|| prefix(parts.uri.path(), info)).to_owned(),
         client_host: host(parts).unwrap_or(name).to_owned(),
         server_host: None,
     };
@@ -119,7 +131,8 @@ pub(super) async fn pass(
         stream = registry.outbound().encrypted(stream, name).await.map_err(unreachable)?;
     }
     let answer = forward(stream, &links.client_host, &path_behind(parts, info), parts, body).await?;
-    Ok(page::rewrite(answer, links).await)
+    let answer = page::rewrite(answer, links).await;
+    Ok(if shares_origin { sandbox::confine(answer) } else { answer })
 }
 
 /// The status of a request that nobody behind the proxy answers.
@@ -171,10 +184,15 @@ fn forwarded(parts: &Parts, host: &str) -> HeaderMap {
             headers.insert(name, value);
         }
     };
-    add(FORWARDED_URI, parts.uri.path().to_owned());
+    let peer = parts.extensions.get::<Peer>();
+    let has_own_host = parts.extensions.get::<PagePrefix>().is_some_and(|prefix| prefix.0.is_empty());
+    if !has_own_host {
+        add(FORWARDED_URI, parts.uri.path().to_owned());
+    }
     add(FORWARDED_HOST, host.to_owned());
-    add(FORWARDED_PROTO, "https".to_owned());
-    if let Some(peer) = parts.extensions.get::<Peer>() {
+    let is_plain = has_own_host || peer.is_some_and(|peer| peer.is_plain);
+    add(FORWARDED_PROTO, if is_plain { "http" } else { "https" }.to_owned());
+    if let Some(peer) = peer {
         let before = parts.headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
         let all = before.map(str::to_owned).chain([peer.address.ip().to_string()]);
         add(FORWARDED_FOR, all.collect::<Vec<_>>().join(", "));
@@ -206,6 +224,7 @@ pub(super) async fn delegate(
     let Some(server) = extension.server.as_ref().filter(|_| extension.is_available) else {
         return Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
     };
+    sandbox::refuse_code(parts)?;
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     let path = parts.uri.path();
@@ -215,7 +234,7 @@ pub(super) async fn delegate(
     *request.headers_mut() = passed_on(&parts.headers);
     request.headers_mut().extend(identity(user));
     let answer = registry.outbound().send(server, request).await.map_err(unreachable)?;
-    Ok(upgraded(parts, answer))
+    Ok(sandbox::confine(upgraded(parts, answer)))
 }
 
 /// How extension servers are told who asks.

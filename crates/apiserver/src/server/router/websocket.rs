@@ -7,10 +7,10 @@ use axum::extract::FromRequestParts as _;
 use axum::extract::ws::{Message, Utf8Bytes, WebSocket, WebSocketUpgrade};
 use axum::response::IntoResponse as _;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
-use http::header::{CONTENT_TYPE, UPGRADE};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::request::Parts;
 use http::{Response, StatusCode};
 
@@ -18,6 +18,31 @@ use crate::request::{RequestInfo, Verb};
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
+/// How the subprotocol begins that carries a token, as with kube-apiserver.
+const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// A browser cannot set the headers of a WebSocket. This makes them of what it sends in their place: `Authorization`
+/// of a subprotocol, which no node or pod sees then, and for a watch `Accept` of the parameter `as`.
+pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
+    let offered =
+        parts.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let (tokens, others): (Vec<&str>, Vec<&str>) =
+        offered.flat_map(|value| value.split(',')).map(str::trim).partition(|it| it.starts_with(BEARER));
+    if let Some(encoded) = tokens.first() {
+        // What cannot be decoded is a token that nobody knows, not the absence of one.
+        let token = URL_SAFE_NO_PAD.decode(&encoded[BEARER.len()..]).ok().filter(|token| !token.is_empty());
+        let value = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat()).ok());
+        let others = HeaderValue::try_from(others.join(", ")).ok().filter(|others| !others.is_empty());
+        parts.headers.entry(AUTHORIZATION).or_insert(value.unwrap_or(HeaderValue::from_static("Bearer ?")));
+        parts.headers.remove(SEC_WEBSOCKET_PROTOCOL);
+        parts.headers.extend(others.map(|others| (SEC_WEBSOCKET_PROTOCOL, others)));
+    }
+    if let Some(kind) = info.query.non_empty("as").filter(|_| info.verb == Verb::Watch)
+        && let Ok(value) = HeaderValue::try_from(format!("application/json;as={kind};g=meta.k8s.io;v=v1"))
+    {
+        parts.headers.insert(ACCEPT, value);
+    }
+}
 
 /// Hands a streamed answer on over a WebSocket, if the client has asked for one.
 pub(super) async fn carry(parts: &Parts, info: &RequestInfo, answer: Response<Body>) -> Response<Body> {
@@ -95,6 +120,17 @@ mod tests {
         rest.extend_from_slice(b":2}\n");
         assert_eq!(events(&mut rest), [Message::Text("{\"b\":2}\n".into())]);
         assert!(events(&mut rest).is_empty());
+    }
+
+    #[test]
+    fn a_browser_sends_its_token_as_a_subprotocol_that_goes_no_further() {
+        let request = http::Request::get("/").header(SEC_WEBSOCKET_PROTOCOL, format!("a, {BEARER}YWJj,b"));
+        let (mut parts, ()) = request.body(()).unwrap().into_parts();
+        let info = RequestInfo::parse(&parts.method, "/api/v1/pods", Some("watch=true&as=Table"));
+        restore_headers(&mut parts, &info);
+        assert_eq!(parts.headers[AUTHORIZATION], "Bearer abc");
+        assert_eq!(parts.headers[SEC_WEBSOCKET_PROTOCOL], "a, b");
+        assert_eq!(parts.headers[ACCEPT], "application/json;as=Table;g=meta.k8s.io;v=v1");
     }
 
     #[test]

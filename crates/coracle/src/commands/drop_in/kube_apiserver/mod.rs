@@ -97,6 +97,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
         ..ClusterConfig::default()
     };
     config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
+    config.console.no_console = true;
     config.overrides.has_nodes = nodes > 0;
     // It would install the kinds of the Gateway API, of which a test may bring another version.
     config.gateway.is_disabled = true;

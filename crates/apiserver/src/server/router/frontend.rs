@@ -1,0 +1,83 @@
+//! The web console's way into the server: a component that browsers reach without credentials, and that asks the
+//! server who somebody is, what they may, and for the answers to their requests.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use http::request::Parts;
+use http::{Method, Request, Response};
+use tokio_util::sync::CancellationToken;
+use tower::Service as _;
+
+use super::proxy::PagePrefix;
+use super::{Door, Front, Router, refuse_other_sites};
+use crate::audit::Record;
+use crate::authentication::bearer;
+use crate::request::{Peer, RequestInfo};
+
+/// The server, as its [`crate::config::Frontend`] sees it.
+#[derive(Clone)]
+pub struct Backend(pub(super) Arc<Front>);
+
+/// How a client was authenticated.
+pub enum Proof {
+    /// By this bearer token.
+    Token(String),
+    /// By a client certificate that ends then, in Unix seconds.
+    Certificate(i64),
+    /// As another user, who impersonates this one.
+    Impersonation,
+}
+
+impl Backend {
+    /// Who makes a request; from here on it is audited.
+    ///
+    /// # Errors
+    /// 401 without credentials, 403 for a stream that a page of another site opens.
+    pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, Proof), Status> {
+        refuse_other_sites(parts)?;
+        let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
+        let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
+        let proof = match (peer, bearer(parts)) {
+            _ if parts.headers.contains_key("impersonate-user") => Proof::Impersonation,
+            (Some(peer), _) => Proof::Certificate(peer.not_after_s),
+            (None, Some(token)) => Proof::Token(token.to_owned()),
+            (None, None) => return Err(Status::unauthorized()),
+        };
+        if let Some(record) = Record::of(parts) {
+            let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
+            record.received(parts, &info, &user).await;
+        }
+        Ok((user, proof))
+    }
+
+    /// Whether the user may make such a request.
+    ///
+    /// # Errors
+    /// 403, worded as for the request itself.
+    pub async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status> {
+        self.0.authorize(user, &RequestInfo::parse(method, path, None)).await
+    }
+
+    /// Answers a request as the user's.
+    pub async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
+        request.extensions_mut().insert(user);
+        let Ok(response) = Router(self.0.clone(), Door::All).call(request).await;
+        response
+    }
+
+    /// As [`Backend::call`], for a `proxy` subresource whose root a browser sees at `prefix`. An empty one says that
+    /// the page has a host of its own, and so needs no sandbox.
+    pub async fn proxy(&self, user: UserInfo, prefix: String, mut request: Request<Body>) -> Response<Body> {
+        request.extensions_mut().insert(PagePrefix(prefix));
+        self.call(user, request).await
+    }
+
+    /// Cancelled when the server stops.
+    #[must_use]
+    pub fn stopping(&self) -> CancellationToken {
+        self.0.stopping.clone()
+    }
+}

@@ -1,0 +1,45 @@
+//! Keeps what pods, nodes and extension servers answer out of this server's origin, which is the console's: a
+//! script there could read the token of whoever is signed in.
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use http::Response;
+use http::header::{ALT_SVC, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, STRICT_TRANSPORT_SECURITY};
+use http::request::Parts;
+
+/// Without `allow-same-origin`, so the page runs in an opaque origin.
+const POLICY: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
+/// Headers that act on the whole origin or host.
+const ORIGIN_WIDE: [HeaderName; 5] = [
+    ALT_SVC,
+    STRICT_TRANSPORT_SECURITY,
+    HeaderName::from_static("clear-site-data"),
+    HeaderName::from_static("service-worker-allowed"),
+    HeaderName::from_static("nel"),
+];
+
+/// Refuses code to a page of this origin, whose policy allows all that comes from `'self'`. Requests of a sandboxed
+/// page are cross-site (Fetch Metadata).
+pub(super) fn refuse_code(parts: &Parts) -> Result<(), Status> {
+    let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let destination = header("sec-fetch-dest");
+    let is_code = matches!(destination, "script" | "style") || destination.ends_with("worker");
+    if is_code && header("sec-fetch-site") == "same-origin" {
+        return Err(Status::failure(
+            403,
+            "Forbidden",
+            "pages of the API server take no code through its proxy",
+        ));
+    }
+    Ok(())
+}
+
+/// The answer in a sandbox. A policy of its own stays: browsers enforce both.
+pub(super) fn confine(mut response: Response<Body>) -> Response<Body> {
+    let headers = response.headers_mut();
+    for name in ORIGIN_WIDE {
+        headers.remove(name);
+    }
+    headers.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response
+}

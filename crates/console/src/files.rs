@@ -1,0 +1,187 @@
+//! The console's files: from the program or from a folder, compressed as the browser takes them.
+
+use std::io::Read as _;
+use std::path::PathBuf;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode};
+
+use crate::wire::{self, Answer, set};
+
+const INDEX: &str = "index.html";
+/// The folder whose files have their hash in their names.
+const ASSETS: &str = "assets/";
+/// What stands for the nonce in [`INDEX`].
+const NONCE: &str = "__CSP_NONCE__";
+/// Content codings, best first, and the endings of files that have them.
+const CODINGS: [(&str, &str); 2] = [("br", "br"), ("gzip", "gz")];
+/// All of the policy but `style-src`.
+const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data:; font-src 'self'; \
+    connect-src 'self'; worker-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
+const ABSENT: &str = "This coracle was built without its console.\n\n\
+    Every release has it. In a checkout, `cargo xtask ui` builds it (with Node.js and npm), and the next\n\
+    `cargo build` embeds it; or serve a built one with `coracle up --console-dir ui/dist`.\n";
+
+/// Where the built console is.
+#[derive(Debug, Clone)]
+pub enum Files {
+    /// In the program, by path; none where it was built without. `NAME.gz` may stand for `NAME`.
+    Embedded(&'static [(&'static str, &'static [u8])]),
+    /// In a folder, which is read at each request.
+    Dir(PathBuf),
+}
+
+impl Files {
+    /// Answers a request for `path` below `/ui/`.
+    pub(crate) async fn answer(&self, parts: &Parts, path: &str) -> Answer {
+        if path != INDEX
+            && is_plain(path)
+            && let Some(mut response) = self.file(parts, path).await
+        {
+            let is_hashed = path.starts_with(ASSETS);
+            let keep = if is_hashed { "public, max-age=31536000, immutable" } else { "no-cache" };
+            set(&mut response, header::CACHE_CONTROL, keep);
+            set(&mut response, header::CONTENT_TYPE, media_type(path));
+            set(&mut response, header::VARY, "accept-encoding");
+            // Workers, and pictures that are opened by themselves, go by the policy of their own file.
+            set(&mut response, header::CONTENT_SECURITY_POLICY, POLICY);
+            return Ok(response);
+        }
+        // A page of an older version must see that its script is gone, not get HTML in its place.
+        if path.starts_with(ASSETS) { Err(Status::no_such_path()) } else { self.index().await }
+    }
+
+    async fn file(&self, parts: &Parts, path: &str) -> Option<Response<Body>> {
+        let accepted = wire::header(parts, "accept-encoding").unwrap_or_default();
+        for (coding, ending) in CODINGS.into_iter().filter(|(coding, _)| accepts(accepted, coding)) {
+            if let Some(bytes) = self.read(&format!("{path}.{ending}")).await {
+                let mut response = Response::new(Body::from(bytes));
+                set(&mut response, header::CONTENT_ENCODING, coding);
+                return Some(response);
+            }
+        }
+        Some(Response::new(Body::from(self.decoded(path).await?)))
+    }
+
+    async fn index(&self) -> Answer {
+        let Some(page) = self.decoded(INDEX).await else {
+            let text = match self {
+                Self::Embedded(_) => ABSENT.to_owned(),
+                Self::Dir(_) => format!("The folder of --console-dir has no {INDEX}.\n"),
+            };
+            let mut response = wire::empty(StatusCode::NOT_FOUND).map(|_| Body::from(text));
+            set(&mut response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
+            return Ok(response);
+        };
+        let nonce = format!("{:032x}", rand::random::<u128>());
+        let mut response = Response::new(Body::from(String::from_utf8_lossy(&page).replace(NONCE, &nonce)));
+        let policy = HeaderValue::try_from(format!("{POLICY}; style-src 'self' 'nonce-{nonce}'"));
+        response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy.map_err(Status::internal)?);
+        set(&mut response, header::CONTENT_TYPE, "text/html; charset=utf-8");
+        set(&mut response, header::CACHE_CONTROL, "no-store");
+        set(&mut response, header::X_FRAME_OPTIONS, "DENY");
+        set(&mut response, header::REFERRER_POLICY, "same-origin");
+        set(&mut response, HeaderName::from_static("cross-origin-opener-policy"), "same-origin");
+        Ok(response)
+    }
+
+    async fn decoded(&self, path: &str) -> Option<Bytes> {
+        if let Some(bytes) = self.read(path).await {
+            return Some(bytes);
+        }
+        let (packed, mut bytes) = (self.read(&format!("{path}.gz")).await?, Vec::new());
+        flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut bytes).ok()?;
+        Some(bytes.into())
+    }
+
+    async fn read(&self, path: &str) -> Option<Bytes> {
+        match self {
+            Self::Embedded(files) => {
+                files.iter().find(|(name, _)| *name == path).map(|(_, bytes)| Bytes::from_static(bytes))
+            }
+            Self::Dir(dir) => tokio::fs::read(dir.join(path)).await.ok().map(Bytes::from),
+        }
+    }
+}
+
+/// Whether a path stays inside its folder, and names nothing hidden.
+fn is_plain(path: &str) -> bool {
+    path.split('/').all(|segment| !segment.is_empty() && !segment.starts_with('.'))
+}
+
+/// Whether `Accept-Encoding` names a coding without refusing it.
+fn accepts(header: &str, coding: &str) -> bool {
+    header.split(',').any(|item| {
+        let (name, weight) = item.split_once(";q=").unwrap_or((item, "1"));
+        name.trim() == coding && weight.trim().parse::<f32>().is_ok_and(|weight| weight > 0.0)
+    })
+}
+
+fn media_type(path: &str) -> &'static str {
+    match path.rsplit('.').next().unwrap_or_default() {
+        "js" | "mjs" => "text/javascript; charset=utf-8",
+        "css" => "text/css; charset=utf-8",
+        "txt" | "md" => "text/plain; charset=utf-8",
+        "json" | "map" => "application/json",
+        "webmanifest" => "application/manifest+json",
+        "svg" => "image/svg+xml",
+        "png" => "image/png",
+        "ico" => "image/x-icon",
+        "woff2" => "font/woff2",
+        _ => "application/octet-stream",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    async fn get(files: &Files, path: &str, codings: &str) -> (http::response::Parts, Bytes) {
+        let request = http::Request::get("/").header("accept-encoding", codings).body(()).unwrap();
+        let answer = files.answer(&request.into_parts().0, path).await;
+        let (parts, body) = answer.unwrap_or_else(|status| wire::failure(&status)).into_parts();
+        (parts, wire::read(body, 1 << 20).await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn files_come_as_the_browser_takes_them_and_only_from_their_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        packed.write_all(b"script").unwrap();
+        std::fs::create_dir_all(dir.path().join("ui/assets")).unwrap();
+        std::fs::write(dir.path().join("ui/assets/a.js.gz"), packed.finish().unwrap()).unwrap();
+        std::fs::write(dir.path().join("ui/assets/a.js.br"), "brotli").unwrap();
+        std::fs::write(dir.path().join("ui/index.html"), NONCE).unwrap();
+        std::fs::write(dir.path().join("secret"), "secret").unwrap();
+        let files = Files::Dir(dir.path().join("ui"));
+
+        let (head, body) = get(&files, "assets/a.js", "gzip, br").await;
+        assert_eq!((head.headers["content-encoding"].to_str().unwrap(), &body[..]), ("br", &b"brotli"[..]));
+        assert!(head.headers["cache-control"].to_str().unwrap().contains("immutable"));
+        assert_eq!(get(&files, "assets/a.js", "gzip, br;q=0").await.0.headers["content-encoding"], "gzip");
+        assert_eq!(get(&files, "assets/a.js", "").await.1, "script");
+        assert_eq!(get(&files, "assets/gone.js", "").await.0.status, 404);
+
+        let mut nonces = std::collections::HashSet::new();
+        for path in ["", "index.html", "apps/web", "../secret", dir.path().join("secret").to_str().unwrap()] {
+            let (head, nonce) = get(&files, path, "").await;
+            let policy = head.headers["content-security-policy"].to_str().unwrap();
+            assert!(policy.ends_with(&format!("'nonce-{}'", String::from_utf8_lossy(&nonce))), "{path}");
+            assert!(nonces.insert(nonce));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_program_without_the_console_says_how_to_get_it() {
+        let (head, text) = get(&Files::Embedded(&[]), "", "").await;
+        assert_eq!(head.status, 404);
+        assert!(String::from_utf8_lossy(&text).contains("cargo xtask ui"));
+    }
+}

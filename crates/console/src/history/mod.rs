@@ -1,0 +1,168 @@
+//! The last hour of what nodes, pods, namespaces and routes use, and the stream that shows it.
+//!
+//! Each master keeps its own, in memory. Sampling starts with the first stream and ends, with everything forgotten,
+//! an hour after the last: devices on thin links are not asked for ever because somebody once looked.
+
+mod prometheus;
+mod ring;
+mod routes;
+mod sampler;
+mod series;
+mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::FromRequestParts as _;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::response::IntoResponse as _;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use http::request::Parts;
+use http::{Response, header};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::api::ApiServer;
+use crate::wire::{self, Answer};
+pub use prometheus::Prometheus;
+use ring::Ring;
+use sampler::Sampler;
+use view::View;
+
+/// How long a stream lasts. The next one is authorized anew.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How long sampling goes on without a stream.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Streams at a time; beyond it: 429.
+const STREAMS_MAX: usize = 1024;
+/// Bytes of a message from a client, which has nothing to say.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// The line that follows the past.
+const SYNCED: &str = "{\"synced\":true}\n";
+
+/// The history of one master.
+pub(crate) struct History {
+    prometheus: Option<prometheus::Client>,
+    /// There while a task samples into it. Each stream is a receiver.
+    ring: Mutex<Option<watch::Sender<Ring>>>,
+}
+
+impl History {
+    pub(crate) fn new(prometheus: Option<Prometheus>) -> Self {
+        Self { prometheus: prometheus.map(prometheus::Client::new), ring: Mutex::default() }
+    }
+
+    pub(crate) fn has_prometheus(&self) -> bool {
+        self.prometheus.is_some()
+    }
+
+    /// Streams what the request asks for and the user may see.
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        api: Arc<dyn ApiServer>,
+        user: &UserInfo,
+        parts: &Parts,
+    ) -> Answer {
+        let mut view = View::authorized(&*api, user, parts).await?;
+        let first = stream::iter([view.header()]);
+        let lines = match number(parts, "range")? {
+            Some(range_s) => {
+                let absent =
+                    || Status::failure(404, "NotFound", "no Prometheus: see --console-prometheus-url");
+                let samples = self.prometheus.as_ref().ok_or_else(absent)?.samples(&view, range_s).await?;
+                let lines = stream::iter(samples).map(move |sample| view.line(&sample));
+                lines.chain(stream::iter([SYNCED.to_owned()])).boxed()
+            }
+            None => follow(self.subscribe(&api)?, view, number(parts, "since")?.unwrap_or(0)),
+        };
+        let lines = first.chain(lines).take_until(tokio::time::sleep(STREAM_TIMEOUT));
+        let lines = lines.take_until(api.stopping().cancelled_owned()).boxed();
+        if parts.headers.contains_key(header::UPGRADE) {
+            return Ok(match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {
+                Ok(upgrade) => upgrade
+                    .protocols(["binary.k8s.io"])
+                    .max_message_size(MESSAGE_BYTES_MAX)
+                    .on_upgrade(|socket| send(socket, lines)),
+                Err(refused) => refused.into_response(),
+            });
+        }
+        let mut response = Response::new(Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>)));
+        wire::set(&mut response, header::CONTENT_TYPE, "application/x-ndjson");
+        Ok(response)
+    }
+
+    fn subscribe(self: &Arc<Self>, api: &Arc<dyn ApiServer>) -> Result<watch::Receiver<Ring>, Status> {
+        let mut ring = self.ring.lock();
+        let ring = ring.get_or_insert_with(|| {
+            let ring = watch::Sender::default();
+            let sampling = Arc::clone(self).sample(Arc::clone(api), ring.clone());
+            tokio::spawn(api.stopping().run_until_cancelled_owned(sampling));
+            ring
+        });
+        if ring.receiver_count() >= STREAMS_MAX {
+            return Err(Status::too_many_requests("too many streams of the history", 10));
+        }
+        Ok(ring.subscribe())
+    }
+
+    async fn sample(self: Arc<Self>, api: Arc<dyn ApiServer>, ring: watch::Sender<Ring>) {
+        let (mut sampler, mut watched) = (Sampler::default(), Instant::now());
+        loop {
+            let began = Instant::now();
+            match sampler.sample(&*api).await {
+                Ok(sample) => ring.send_modify(|ring| ring.push(sample)),
+                Err(status) => tracing::debug!(why = status.message, "the history misses a sample"),
+            }
+            let period = ring.borrow().period().max(sampler.period());
+            tokio::time::sleep_until(began + period).await;
+            // Under the lock, so that nobody subscribes to a ring that is given up.
+            let mut current = self.ring.lock();
+            if ring.receiver_count() > 0 {
+                watched = Instant::now();
+            } else if watched.elapsed() > IDLE_TIMEOUT {
+                *current = None;
+                return;
+            }
+        }
+    }
+}
+
+/// The samples after `since`, one at a time as the client reads: a slow one holds no copy of the ring.
+fn follow(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
+    let next = |(mut ring, mut view, since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
+        loop {
+            let sample = ring.borrow_and_update().after(since);
+            match sample {
+                Some(sample) => return Some((view.line(&sample), (ring, view, sample.time, is_synced))),
+                None if !is_synced => return Some((SYNCED.to_owned(), (ring, view, since, true))),
+                None => ring.changed().await.ok()?,
+            }
+        }
+    };
+    stream::unfold((ring, view, since, false), next).boxed()
+}
+
+async fn send(mut socket: WebSocket, mut lines: BoxStream<'static, String>) {
+    loop {
+        let message = tokio::select! {
+            line = lines.next() => line.map_or(Message::Close(None), Message::text),
+            said = socket.recv() => match said {
+                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                Some(Ok(_)) => continue,
+            },
+        };
+        let is_last = matches!(message, Message::Close(_));
+        if socket.send(message).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+fn number(parts: &Parts, name: &str) -> Result<Option<i64>, Status> {
+    let number = wire::parameter(parts, name).map(|text| text.parse()).transpose();
+    number.map_err(|_| Status::bad_request(format!("{name} must be a whole number of seconds")))
+}

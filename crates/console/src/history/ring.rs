@@ -1,0 +1,111 @@
+//! The samples that are kept: an hour of them, in a bounded amount of memory.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::series::{Sample, Series};
+
+/// Memory of samples and names; beyond it the oldest samples go.
+const BYTES_MAX: usize = 4_000_000;
+/// Seconds that are kept.
+const SPAN_S: i64 = 3600;
+/// The shortest time between two samples, and the longest.
+const PERIOD_MIN: Duration = Duration::from_secs(5);
+const PERIOD_MAX: Duration = Duration::from_secs(300);
+
+/// Samples, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Ring {
+    samples: VecDeque<Arc<Sample>>,
+    /// Each series once, with the time of its last point.
+    series: HashMap<u64, (Arc<Series>, i64)>,
+    sample_bytes: usize,
+    series_bytes: usize,
+}
+
+impl Ring {
+    pub(super) fn push(&mut self, mut sample: Sample) {
+        // Streams go by time: it must grow, whatever the clock does.
+        sample.time = sample.time.max(self.samples.back().map_or(0, |last| last.time + 1));
+        for series in &mut sample.series {
+            let (known, last) = self.series.entry(series.fingerprint).or_insert_with(|| {
+                self.series_bytes += series.bytes();
+                (Arc::clone(series), 0)
+            });
+            (*series, *last) = (Arc::clone(known), sample.time);
+        }
+        sample.series.shrink_to_fit();
+        sample.values.shrink_to_fit();
+        self.sample_bytes += sample.bytes();
+        let start = sample.time - SPAN_S;
+        self.samples.push_back(Arc::new(sample));
+        // The newest stays even if it is too large by itself: streams have yet to send it.
+        while self.samples.len() > 1 && (self.bytes() > BYTES_MAX || self.samples[0].time < start) {
+            self.drop_oldest();
+        }
+    }
+
+    /// The first sample after `time`.
+    pub(super) fn after(&self, time: i64) -> Option<Arc<Sample>> {
+        self.samples.get(self.samples.partition_point(|sample| sample.time <= time)).cloned()
+    }
+
+    /// How far apart samples like the last must be for an hour of them to fit.
+    pub(super) fn period(&self) -> Duration {
+        let room = BYTES_MAX.saturating_sub(self.series_bytes).max(1);
+        let sample = self.samples.back().map_or(0, |sample| sample.bytes());
+        let seconds = (sample as u64 * SPAN_S.unsigned_abs()).div_ceil(room as u64);
+        Duration::from_secs(seconds).clamp(PERIOD_MIN, PERIOD_MAX)
+    }
+
+    fn bytes(&self) -> usize {
+        self.sample_bytes + self.series_bytes
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some(oldest) = self.samples.pop_front() else { return };
+        self.sample_bytes -= oldest.bytes();
+        for series in &oldest.series {
+            if self.series.get(&series.fingerprint).is_some_and(|(_, last)| *last == oldest.time) {
+                self.series.remove(&series.fingerprint);
+                self.series_bytes -= series.bytes();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::series::SeriesKind;
+
+    /// Samples for two hours, with `churn` new pods in each; answers the seconds that are left of them.
+    fn span_s(ring: &mut Ring, pods: usize, churn: usize) -> i64 {
+        let (mut time, mut first) = (1, 0);
+        while time < 2 * SPAN_S {
+            let mut sample = Sample::at(time);
+            for pod in first..first + pods {
+                sample.add(Series::new(SeriesKind::Pod, "default", &format!("app-{pod}")), &[0.1, 1e6]);
+            }
+            ring.push(sample);
+            assert!(ring.bytes() <= BYTES_MAX);
+            (time, first) = (time + ring.period().as_secs() as i64, first + churn);
+        }
+        time - ring.after(0).unwrap().time
+    }
+
+    #[test]
+    fn an_hour_fits_and_larger_clusters_are_sampled_less_often() {
+        let (mut small, mut large) = (Ring::default(), Ring::default());
+        assert!((SPAN_S..SPAN_S + 10).contains(&span_s(&mut small, 10, 1)));
+        assert_eq!((small.period(), small.series.len()), (PERIOD_MIN, small.samples.len() + 9));
+        assert!(span_s(&mut large, 5000, 0) > SPAN_S * 9 / 10);
+        assert!(large.period() > 10 * PERIOD_MIN);
+    }
+
+    #[test]
+    fn names_that_come_and_go_count_too() {
+        assert!(span_s(&mut Ring::default(), 5000, 5000) < SPAN_S);
+    }
+}

@@ -1,0 +1,138 @@
+//! Takes one sample: asks each node for its Summary and for its gateway's counters.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use coracle_api::status::Status;
+use futures::stream::{self, StreamExt as _};
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::routes::{self, Histogram};
+use super::series::{Sample, Series, SeriesKind};
+use crate::api::{self, ApiServer};
+use crate::wire::{self, now_s};
+
+/// Nodes that are asked at a time.
+const NODES_AT_ONCE: usize = 32;
+/// How long one may take; the sample is without it then.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time between samples for each node, so that asking costs the same in a cluster of any size.
+const PERIOD_PER_NODE: Duration = Duration::from_millis(500);
+/// Pods, and routes, that one node may report; more are left out.
+const SERIES_PER_NODE_MAX: usize = 20_000;
+
+/// What is remembered between samples.
+#[derive(Default)]
+pub(super) struct Sampler {
+    nodes: u32,
+    /// What each node's gateway had counted, and when.
+    counted: HashMap<String, (Instant, HashMap<Series, Histogram>)>,
+}
+
+#[derive(Deserialize)]
+struct NodeList {
+    items: Vec<NodeItem>,
+}
+
+#[derive(Deserialize)]
+struct NodeItem {
+    metadata: Reference,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Reference {
+    namespace: String,
+    name: String,
+}
+
+/// What is read of the kubelet's Summary API.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Summary {
+    node: Stats,
+    pods: Vec<Stats>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Stats {
+    pod_ref: Reference,
+    cpu: Usage,
+    memory: Usage,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Usage {
+    usage_nano_cores: f64,
+    working_set_bytes: f64,
+}
+
+impl Stats {
+    fn values(&self) -> [f64; 2] {
+        [self.cpu.usage_nano_cores / 1e9, self.memory.working_set_bytes]
+    }
+}
+
+impl Sampler {
+    /// The least time until the next sample.
+    pub(super) fn period(&self) -> Duration {
+        PERIOD_PER_NODE * self.nodes
+    }
+
+    pub(super) async fn sample(&mut self, api: &dyn ApiServer) -> Result<Sample, Status> {
+        let nodes = api::list_metadata(api, "/api/v1/nodes?resourceVersion=0").await?;
+        let nodes: NodeList = serde_json::from_slice(&nodes).map_err(Status::internal)?;
+        self.nodes = u32::try_from(nodes.items.len()).unwrap_or(u32::MAX);
+        let mut sample = Sample::default();
+        let mut namespaces = HashMap::<String, [f64; 2]>::new();
+        let mut rates = HashMap::<Series, Histogram>::new();
+        let mut before = std::mem::take(&mut self.counted);
+        let asked = stream::iter(nodes.items).map(|node| ask(api, node.metadata.name));
+        let mut answers = asked.buffer_unordered(NODES_AT_ONCE);
+        while let Some(answer) = answers.next().await {
+            let Some((node, summary, counted)) = answer else { continue };
+            sample.add(Series::new(SeriesKind::Node, "", &node), &summary.node.values());
+            for pod in summary.pods.into_iter().take(SERIES_PER_NODE_MAX) {
+                let (values, Reference { namespace, name }) = (pod.values(), pod.pod_ref);
+                if wire::name(&namespace).and(wire::name(&name)).is_ok() {
+                    sample.add(Series::new(SeriesKind::Pod, &namespace, &name), &values);
+                    let sum = namespaces.entry(namespace).or_default();
+                    *sum = [sum[0] + values[0], sum[1] + values[1]];
+                }
+            }
+            if let Some((then, earlier)) = before.remove(&node) {
+                let seconds = then.elapsed().as_secs_f64();
+                for (route, now) in &counted {
+                    rates.entry(route.clone()).or_default().add_rate(earlier.get(route), now, seconds);
+                }
+            }
+            self.counted.insert(node, (Instant::now(), counted));
+        }
+        for (namespace, values) in namespaces {
+            sample.add(Series::new(SeriesKind::Namespace, &namespace, &namespace), &values);
+        }
+        for (route, rate) in rates {
+            sample.add(route, &rate.values());
+        }
+        sample.time = now_s();
+        Ok(sample)
+    }
+}
+
+async fn ask(api: &dyn ApiServer, node: String) -> Option<(String, Summary, HashMap<Series, Histogram>)> {
+    let get = async |path: &str| {
+        api::get(api, api::own_identity(), &format!("/api/v1/nodes/{node}/proxy/{path}")).await
+    };
+    let both = async {
+        Ok::<_, Status>((get("stats/summary?only_cpu_and_memory=true").await?, get("metrics").await?))
+    };
+    let answered = tokio::time::timeout(NODE_TIMEOUT, both).await.ok()?;
+    let (summary, metrics) = answered
+        .inspect_err(|status| tracing::debug!(node, why = status.message, "a node is not sampled"))
+        .ok()?;
+    let routes = routes::parse(&String::from_utf8_lossy(&metrics)).into_iter().take(SERIES_PER_NODE_MAX);
+    Some((node, serde_json::from_slice(&summary).ok()?, routes.collect()))
+}

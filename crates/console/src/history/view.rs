@@ -1,0 +1,118 @@
+//! What one stream shows of the samples, and the lines that it writes.
+
+use std::collections::HashMap;
+use std::fmt::Write as _;
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use http::Method;
+use http::request::Parts;
+use serde_json::json;
+
+use super::series::{Sample, Series, SeriesKind};
+use crate::api::ApiServer;
+use crate::wire;
+
+const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
+
+/// The series that a client asked for and may see.
+pub(super) struct View {
+    pub(super) kinds: Vec<SeriesKind>,
+    pub(super) namespace: Option<String>,
+    pub(super) name: Option<String>,
+    /// The ids that it was given, by fingerprint.
+    ids: HashMap<u64, usize>,
+}
+
+impl View {
+    /// Of a request, without the kinds that the user could not list in `metrics.k8s.io`; 403 if none is left.
+    pub(super) async fn authorized(
+        api: &dyn ApiServer,
+        user: &UserInfo,
+        parts: &Parts,
+    ) -> Result<Self, Status> {
+        let named =
+            |key| wire::parameter(parts, key).map(|text| wire::name(&text).map(str::to_owned)).transpose();
+        let (namespace, name) = (named("namespace")?, named("name")?);
+        let pods = match &namespace {
+            Some(namespace) => format!("{METRICS}/namespaces/{namespace}/pods"),
+            None => format!("{METRICS}/pods"),
+        };
+        let nodes = format!("{METRICS}/nodes");
+        let (mut kinds, mut refusal) = (Vec::new(), None);
+        for word in wire::parameter(parts, "kinds").unwrap_or("node,namespace,pod,route".into()).split(',') {
+            let (kind, path) = match word {
+                "node" => (SeriesKind::Node, &nodes),
+                "namespace" => (SeriesKind::Namespace, &pods),
+                "pod" => (SeriesKind::Pod, &pods),
+                "route" => (SeriesKind::Route, &pods),
+                _ => return Err(Status::bad_request(format!("there is no kind {word:?} of series"))),
+            };
+            if !kinds.contains(&kind) {
+                match api.authorize(user, Method::GET, path).await {
+                    Ok(()) => kinds.push(kind),
+                    Err(status) => refusal = Some(status),
+                }
+            }
+        }
+        match refusal {
+            Some(status) if kinds.is_empty() => Err(status),
+            _ => Ok(Self { kinds, namespace, name, ids: HashMap::new() }),
+        }
+    }
+
+    /// The first line.
+    pub(super) fn header(&self) -> String {
+        format!("{}\n", json!({"kinds": self.kinds}))
+    }
+
+    /// The line of a sample. Written by hand, since an hour has a quarter of a million points.
+    pub(super) fn line(&mut self, sample: &Sample) -> String {
+        let (mut introduced, mut points) = (Vec::new(), String::new());
+        for (series, values) in sample.points() {
+            if !self.shows(series) {
+                continue;
+            }
+            let next = self.ids.len();
+            let id = *self.ids.entry(series.fingerprint).or_insert(next);
+            if id == next {
+                let mut series = json!(series);
+                series["id"] = id.into();
+                introduced.push(series);
+            }
+            // Writing to a String cannot fail.
+            let _ = write!(points, "{}[{id}", if points.is_empty() { "" } else { "," });
+            for value in values {
+                let _ = if value.is_finite() { write!(points, ",{value}") } else { write!(points, ",null") };
+            }
+            points.push(']');
+        }
+        format!("{{\"time\":{},\"series\":{},\"points\":[{points}]}}\n", sample.time, json!(introduced))
+    }
+
+    fn shows(&self, series: &Series) -> bool {
+        let is = |wanted: &Option<String>, own: &str| wanted.as_deref().is_none_or(|wanted| wanted == own);
+        self.kinds.contains(&series.kind)
+            && (series.kind == SeriesKind::Node || is(&self.namespace, &series.namespace))
+            && is(&self.name, &series.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_series_is_introduced_once_and_only_to_its_namespace() {
+        let mut sample = Sample::at(7);
+        sample.add(Series::new(SeriesKind::Node, "", "n"), &[1.0, 2.0]);
+        sample.add(Series::new(SeriesKind::Pod, "other", "p"), &[1.0, 2.0]);
+        sample.add(Series::new(SeriesKind::Pod, "own", "p"), &[0.25]);
+        let (kinds, namespace) = (vec![SeriesKind::Pod], Some("own".to_owned()));
+        let mut view = View { kinds, namespace, name: None, ids: HashMap::new() };
+        let mut line = || serde_json::from_str::<serde_json::Value>(&view.line(&sample)).unwrap();
+        let series = json!([{"id": 0, "kind": "pod", "namespace": "own", "name": "p"}]);
+        assert_eq!(line(), json!({"time": 7, "series": series, "points": [[0, 0.25, null]]}));
+        assert_eq!(line(), json!({"time": 7, "series": [], "points": [[0, 0.25, null]]}));
+    }
+}

@@ -1,0 +1,163 @@
+//! Signing in by OpenID Connect: the authorization code flow with PKCE (RFC 7636).
+//!
+//! The page keeps `state` and the verifier, so nothing is kept here and any master can take the second step. The ID
+//! token goes to the page unread: the API server checks it at each request, as it does kubectl's.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use coracle_api::status::Status;
+use form_urlencoded::Serializer;
+use http::request::Parts;
+use http::{Request, header};
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::OnceCell;
+
+use crate::outbound::Outbound;
+use crate::wire;
+
+/// Where the issuer sends the browser back to.
+const CALLBACK: &str = "/ui/oidc/callback";
+
+/// The issuer that users sign in with.
+#[derive(Clone)]
+pub struct Oidc {
+    /// The `iss` of its tokens.
+    pub issuer: String,
+    /// Its discovery document.
+    pub discovery_url: String,
+    /// Its authorities, PEM; empty for those of this machine.
+    pub ca_pem: String,
+    /// How it knows the console; an audience that the API server accepts.
+    pub client_id: String,
+    /// For issuers that have no public clients.
+    pub client_secret: Option<String>,
+    /// What is asked for besides `openid`.
+    pub scopes: Vec<String>,
+}
+
+/// The first step.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AuthorizationRequest {
+    redirect_uri: String,
+    state: String,
+    code_challenge: String,
+}
+
+/// The second.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TokenRequest {
+    redirect_uri: String,
+    code: String,
+    code_verifier: String,
+}
+
+/// What is read of the discovery document.
+#[derive(Deserialize)]
+struct Provider {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    scopes_supported: Option<Vec<String>>,
+}
+
+/// The console as a client of the issuer.
+pub(crate) struct RelyingParty {
+    config: Oidc,
+    outbound: Outbound,
+    provider: OnceCell<Provider>,
+}
+
+impl RelyingParty {
+    pub(crate) fn new(config: Oidc) -> Self {
+        let outbound = Outbound::new("the issuer", config.ca_pem.clone());
+        Self { config, outbound, provider: OnceCell::new() }
+    }
+
+    /// Where the browser goes to sign in.
+    pub(crate) async fn authorization_url(
+        &self,
+        parts: &Parts,
+        request: &AuthorizationRequest,
+    ) -> Result<String, Status> {
+        check_redirect(parts, &request.redirect_uri)?;
+        let provider = self.provider().await?;
+        // Some issuers refuse a request with a scope that they do not have.
+        let is_known =
+            |scope: &&String| provider.scopes_supported.as_ref().is_none_or(|all| all.contains(scope));
+        let scopes = self.config.scopes.iter().filter(is_known);
+        let scope = scopes.fold("openid".to_owned(), |all, scope| format!("{all} {scope}"));
+        let query = form(&[
+            ("response_type", "code"),
+            ("client_id", &self.config.client_id),
+            ("redirect_uri", &request.redirect_uri),
+            ("scope", &scope),
+            ("state", &request.state),
+            ("code_challenge", &request.code_challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        let endpoint = &provider.authorization_endpoint;
+        Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
+    }
+
+    /// The ID token for a code; 401 with the issuer's reason where that refuses.
+    pub(crate) async fn token(&self, parts: &Parts, request: &TokenRequest) -> Result<String, Status> {
+        check_redirect(parts, &request.redirect_uri)?;
+        let mut call = Request::post(&self.provider().await?.token_endpoint);
+        let mut fields = vec![
+            ("grant_type", "authorization_code"),
+            ("code", &request.code),
+            ("redirect_uri", &request.redirect_uri),
+            ("code_verifier", &request.code_verifier),
+        ];
+        match &self.config.client_secret {
+            // RFC 6749, section 2.3.1: the one method that every issuer has.
+            Some(secret) => {
+                let encoded =
+                    |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+                let pair =
+                    STANDARD.encode(format!("{}:{}", encoded(&self.config.client_id), encoded(secret)));
+                call = call.header(header::AUTHORIZATION, format!("Basic {pair}"));
+            }
+            None => fields.push(("client_id", &self.config.client_id)),
+        }
+        let (status, answer) = self.outbound.send::<Value>(call, form(&fields)).await?;
+        if let Some(token) = answer["id_token"].as_str().filter(|_| status.is_success()) {
+            return Ok(token.to_owned());
+        }
+        let why = answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no ID token");
+        Err(Status::failure(401, "Unauthorized", format!("the issuer refuses: {why}")))
+    }
+
+    async fn provider(&self) -> Result<&Provider, Status> {
+        let discover = async || {
+            let request = Request::get(&self.config.discovery_url);
+            let (_, provider) = self.outbound.send::<Provider>(request, String::new()).await?;
+            if provider.issuer != self.config.issuer {
+                return Err(self.outbound.failed(format_args!("it calls itself {:?}", provider.issuer)));
+            }
+            // The page navigates to one, so it must be no `javascript:`; the other gets secrets.
+            let endpoints = [&provider.authorization_endpoint, &provider.token_endpoint];
+            if !endpoints.iter().all(|url| url.starts_with("https://")) {
+                return Err(self.outbound.failed("its endpoints are not https"));
+            }
+            Ok(provider)
+        };
+        self.provider.get_or_try_init(discover).await
+    }
+}
+
+fn form(fields: &[(&str, &str)]) -> String {
+    Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+/// The client's secret is lent to the console alone, not to other applications of the same client.
+fn check_redirect(parts: &Parts, uri: &str) -> Result<(), Status> {
+    let own = |scheme| format!("{scheme}://{}{CALLBACK}", wire::authority(parts));
+    if uri == own("https") || uri == own("http") {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!("redirectUri must be {CALLBACK} of this server")))
+}

@@ -1,0 +1,85 @@
+//! Calls to servers that an administrator has configured: an issuer, a Prometheus. Redirects are not followed.
+
+use std::error::Error;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_pki::tls;
+use http::{Request, StatusCode, header};
+use http_body_util::Full;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use rustls::ClientConfig;
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+
+use crate::wire;
+
+/// How long a call may take; beyond it: 502.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes of an answer; beyond it: 502.
+const ANSWER_BYTES_MAX: usize = 32 << 20;
+
+/// A client, which is made when it is first used.
+#[derive(Debug)]
+pub(crate) struct Outbound {
+    /// Who is called, for errors.
+    name: &'static str,
+    /// Its authorities; without any, those of this machine.
+    ca_pem: String,
+    client: OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
+}
+
+impl Outbound {
+    pub(crate) fn new(name: &'static str, ca_pem: String) -> Self {
+        Self { name, ca_pem, client: OnceCell::new() }
+    }
+
+    /// Sends a request, with a form as its body unless that is empty; answers the status and the JSON that came.
+    pub(crate) async fn send<T: DeserializeOwned>(
+        &self,
+        mut request: http::request::Builder,
+        form: String,
+    ) -> Result<(StatusCode, T), Status> {
+        if !form.is_empty() {
+            request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        let request = request.header(header::ACCEPT, "application/json").body(Full::from(form));
+        let request = request.map_err(|error| self.failed(error))?;
+        let answered = tokio::time::timeout(CALL_TIMEOUT, self.exchange(request)).await;
+        let (status, body) = answered.map_err(|error| self.failed(error))??;
+        let value = serde_json::from_slice(&body);
+        Ok((status, value.map_err(|error| self.failed(format_args!("it answers {status}: {error}")))?))
+    }
+
+    /// 502 in the name of the server.
+    pub(crate) fn failed(&self, why: impl std::fmt::Display) -> Status {
+        Status::failure(502, "BadGateway", format!("{}: {why}", self.name))
+    }
+
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), Status> {
+        let client = self.client.get_or_try_init(async || {
+            let mut tls = match self.ca_pem.as_str() {
+                // Not an error where the machine has none: plain HTTP needs none.
+                "" => {
+                    ClientConfig::builder().with_root_certificates(tls::system_roots()).with_no_client_auth()
+                }
+                ca_pem => tls::client_of_others(None, ca_pem).map_err(|error| self.failed(error))?,
+            };
+            tls.alpn_protocols.clear();
+            let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+            Ok::<_, Status>(Client::builder(TokioExecutor::new()).build(connector.build()))
+        });
+        let response = client.await?.request(request).await.map_err(|error| {
+            let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+            self.failed(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+        })?;
+        let status = response.status();
+        let body = wire::read(Body::new(response.into_body()), ANSWER_BYTES_MAX).await;
+        Ok((status, body.map_err(|status| self.failed(status.message))?))
+    }
+}

@@ -1,0 +1,172 @@
+//! A pod's web port in the browser, through the API's proxy, on an origin that is not the console's.
+//!
+//! A navigation carries no token, so the address holds a ticket: a secret that is good for one port of one pod or
+//! Service, as the user who asked for it and as long as that user's credential is. Where the browser reaches this
+//! server on loopback the ticket is a host name, `<ticket>.localhost`, and the page works as at any host. Elsewhere
+//! there is no name to be had: the page is below `/ui/pages/<ticket>/`, and a sandbox gives it an opaque origin.
+
+use axum::body::Body;
+use coracle_api::status::Status;
+use http::header::{self, HeaderName};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{Method, Request};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::api::{ApiServer, Caller};
+use crate::sessions::Grant;
+use crate::vault::{self, Purpose, Vault};
+use crate::wire::{self, Answer, now_s};
+
+/// Where sandboxed pages are.
+const PREFIX: &str = "/ui/pages/";
+/// Seconds for which a ticket is good.
+const TICKET_TTL_S: i64 = 3600;
+
+/// Which port is to be shown.
+#[derive(Deserialize)]
+pub(crate) struct PageRequest {
+    namespace: String,
+    resource: String,
+    name: String,
+    port: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Ticket {
+    grant: Grant,
+    /// The path of the `proxy` subresource.
+    proxy: String,
+}
+
+/// A request for a page.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Visit<'a> {
+    ticket: &'a str,
+    /// What is before the page's own path; empty on a host of its own.
+    prefix: &'a str,
+}
+
+impl<'a> Visit<'a> {
+    pub(crate) fn of(parts: &'a Parts) -> Option<Self> {
+        let host = wire::authority(parts).split(':').next().unwrap_or_default();
+        if let Some(ticket) = host.strip_suffix(".localhost").filter(|label| vault::is_secret(label)) {
+            return Some(Self { ticket, prefix: "" });
+        }
+        let path = parts.uri.path();
+        let (ticket, _) = path.strip_prefix(PREFIX)?.split_once('/')?;
+        Some(Self { ticket, prefix: &path[..PREFIX.len() + ticket.len()] })
+    }
+}
+
+/// The address of a page for a caller who may use its proxy.
+pub(crate) async fn open(
+    api: &dyn ApiServer,
+    vault: &Vault,
+    caller: &Caller,
+    parts: &Parts,
+    page: &PageRequest,
+) -> Result<Value, Status> {
+    let PageRequest { namespace, resource, name, port } = page;
+    if !matches!(resource.as_str(), "pods" | "services") {
+        return Err(Status::bad_request("resource must be pods or services"));
+    }
+    let (namespace, name, port) = (wire::name(namespace)?, wire::name(name)?, wire::name(port)?);
+    let proxy = format!("/api/v1/namespaces/{namespace}/{resource}/{name}:{port}/proxy");
+    api.authorize(&caller.user, Method::GET, &proxy).await?;
+    let grant = Grant::of(caller)?;
+    let expires = match grant {
+        Grant::User { not_after_s, .. } => not_after_s.min(now_s() + TICKET_TTL_S),
+        Grant::Token(_) => now_s() + TICKET_TTL_S,
+    };
+    let ticket = vault.issue(Purpose::Page, &caller.user.name, Ticket { grant, proxy }, expires).await?;
+    Ok(json!({"url": url(parts, &ticket), "expires": expires}))
+}
+
+fn url(parts: &Parts, ticket: &str) -> String {
+    let authority = wire::authority(parts);
+    // Only the browser knows whether it speaks TLS: `coracle ui` may be in between. With TLS a new name would be a
+    // new warning.
+    let is_plain = wire::header(parts, "origin") == Some(&format!("http://{authority}"));
+    match authority.parse::<Authority>() {
+        Ok(own) if is_plain && matches!(own.host(), "127.0.0.1" | "localhost") => {
+            format!("http://{ticket}.localhost:{}/", own.port_u16().unwrap_or(80))
+        }
+        _ => format!("{}://{authority}{PREFIX}{ticket}/", if is_plain { "http" } else { "https" }),
+    }
+}
+
+/// Passes a request on to the port that its ticket is for.
+pub(crate) async fn answer(api: &dyn ApiServer, vault: &Vault, request: Request<Body>) -> Answer {
+    let (mut parts, body) = request.into_parts();
+    let Visit { ticket, prefix } = Visit::of(&parts).ok_or_else(Status::no_such_path)?;
+    let ended = || Status::failure(410, "Gone", "this address has ended: open the port again in the console");
+    let Ticket { grant, proxy } = vault.get(Purpose::Page, ticket).await?.ok_or_else(ended)?;
+    let user = match grant {
+        Grant::User { user, .. } => user,
+        Grant::Token(token) => {
+            let bare = Request::get(&proxy).header(header::AUTHORIZATION, format!("Bearer {token}")).body(());
+            api.identify(&bare.map_err(Status::internal)?.into_parts().0).await.map_err(|_| ended())?.user
+        }
+    };
+    let rest = &parts.uri.path()[prefix.len()..];
+    if !rest.starts_with('/') || climbs(rest) {
+        return Err(Status::bad_request("the path leaves the page"));
+    }
+    let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let (uri, prefix) = (format!("{proxy}{rest}{query}"), prefix.to_owned());
+    let host = wire::authority(&parts).parse().map_err(Status::internal)?;
+    parts.uri = uri.parse().map_err(Status::internal)?;
+    parts.headers.insert(header::HOST, host);
+    // The page's script chooses these, and the user may be one who can impersonate.
+    let impersonation = parts.headers.keys().filter(|name| name.as_str().starts_with("impersonate-"));
+    for name in impersonation.cloned().collect::<Vec<HeaderName>>() {
+        parts.headers.remove(name);
+    }
+    let is_sandboxed = !prefix.is_empty();
+    let mut response = api.proxy(user, prefix, Request::from_parts(parts, body)).await;
+    wire::set(&mut response, header::REFERRER_POLICY, "same-origin");
+    if is_sandboxed {
+        // To an opaque origin even its own server is another. Who knows the ticket can read all of it anyway.
+        wire::set(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+    }
+    Ok(response)
+}
+
+/// Whether a path has a segment `..`, however it is written.
+fn climbs(path: &str) -> bool {
+    percent_encoding::percent_decode_str(path).decode_utf8_lossy().split('/').any(|segment| segment == "..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parts(host: &str, origin: &str, path: &str) -> Parts {
+        Request::get(path).header("host", host).header("origin", origin).body(()).unwrap().into_parts().0
+    }
+
+    #[test]
+    fn a_page_has_a_host_of_its_own_where_there_is_one() {
+        for (host, origin, want) in [
+            ("127.0.0.1:6443", "http://127.0.0.1:6443", "http://T.localhost:6443/"),
+            ("127.0.0.1:6443", "https://127.0.0.1:6443", "https://127.0.0.1:6443/ui/pages/T/"),
+            ("127.0.0.9:6443", "http://127.0.0.9:6443", "http://127.0.0.9:6443/ui/pages/T/"),
+            ("api.example", "https://api.example", "https://api.example/ui/pages/T/"),
+        ] {
+            assert_eq!(url(&parts(host, origin, "/"), "T"), want);
+        }
+    }
+
+    #[test]
+    fn everything_at_the_host_of_a_page_is_the_page() {
+        let ticket = &vault::new_secret("ann");
+        let own = parts(&format!("{ticket}.localhost:1"), "", "/ui/pages/x/");
+        assert_eq!(Visit::of(&own), Some(Visit { ticket, prefix: "" }));
+        let sandboxed = parts("a", "", "/ui/pages/x/y");
+        assert_eq!(Visit::of(&sandboxed), Some(Visit { ticket: "x", prefix: "/ui/pages/x" }));
+        assert_eq!(Visit::of(&parts("api.localhost", "", "/api")), None);
+        assert!(climbs("/a/../b") && climbs("/%2e%2E%2fb") && !climbs("/a..b/..."));
+    }
+}

@@ -1,0 +1,143 @@
+//! Signing in: a client that has credentials gets a one-time code, and a browser exchanges that for a bearer token.
+//!
+//! A code never gives more than its maker had. For a token it gives that very token, which ends and is revoked as
+//! before. A certificate cannot be handed to a page, so it gives a session: a token of the same user and groups that
+//! ends with the certificate at the latest.
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::api::{Caller, Credential};
+use crate::vault::{self, Purpose, Vault};
+use crate::wire::now_s;
+
+/// How the token of a session begins.
+const TOKEN_PREFIX: &str = "coracle-console-";
+/// Seconds in which a browser has to start and use a code.
+const CODE_TTL_S: i64 = 120;
+/// Seconds in which somebody has to click on the address that was printed at the start.
+const FIRST_CODE_TTL_S: i64 = 15 * 60;
+/// Seconds that a session lasts at most.
+const SESSION_TTL_S: i64 = 12 * 3600;
+
+/// A client's right to act as itself, in a form that can be kept.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Grant {
+    Token(String),
+    User { user: UserInfo, not_after_s: i64 },
+}
+
+impl Grant {
+    /// 403 for those whose rights could be taken away without that a session would notice.
+    pub(crate) fn of(caller: &Caller) -> Result<Self, Status> {
+        let refused = |why: &str| Err(Status::failure(403, "Forbidden", why));
+        match &caller.credential {
+            Credential::Impersonation => refused("the console cannot be used by impersonation"),
+            _ if caller.user.in_group("system:nodes") => refused("nodes cannot use the console"),
+            Credential::Token(token) => Ok(Self::Token(token.clone())),
+            Credential::Certificate { not_after_s } => {
+                Ok(Self::User { user: caller.user.clone(), not_after_s: *not_after_s })
+            }
+        }
+    }
+}
+
+/// Codes and sessions.
+pub(crate) struct Sessions {
+    pub(crate) vault: Vault,
+    /// Kept in memory, so that starting a cluster writes nothing.
+    first: Mutex<Option<FirstCode>>,
+}
+
+struct FirstCode {
+    digest: [u8; 32],
+    user: UserInfo,
+    expires: i64,
+}
+
+impl Sessions {
+    pub(crate) fn new(vault: Vault) -> Self {
+        Self { vault, first: Mutex::default() }
+    }
+
+    /// A code for the caller, and when it ends.
+    pub(crate) async fn code(&self, caller: &Caller) -> Result<(String, i64), Status> {
+        let expires = now_s() + CODE_TTL_S;
+        Ok((self.vault.issue(Purpose::Code, &caller.user.name, Grant::of(caller)?, expires).await?, expires))
+    }
+
+    /// A code that only this master knows.
+    pub(crate) fn first_code(&self, user: UserInfo) -> String {
+        let code = vault::new_secret(&user.name);
+        let (digest, expires) = (Sha256::digest(&code).into(), now_s() + FIRST_CODE_TTL_S);
+        *self.first.lock() = Some(FirstCode { digest, user, expires });
+        code
+    }
+
+    /// The token for a code, once; 401 otherwise.
+    pub(crate) async fn redeem(&self, code: &str) -> Result<String, Status> {
+        let digest: [u8; 32] = Sha256::digest(code).into();
+        let first = self.first.lock().take_if(|first| first.digest == digest && now_s() < first.expires);
+        let grant = match first {
+            Some(first) => Some(Grant::User { user: first.user, not_after_s: i64::MAX }),
+            None => self.vault.take(Purpose::Code, code).await?,
+        };
+        match grant {
+            Some(Grant::Token(token)) => Ok(token),
+            Some(Grant::User { user, not_after_s }) => {
+                let expires = not_after_s.min(now_s() + SESSION_TTL_S);
+                let secret = self.vault.issue(Purpose::Session, &user.name, &user, expires).await?;
+                Ok(format!("{TOKEN_PREFIX}{secret}"))
+            }
+            None => {
+                let why = "this address was used already or is too old: `coracle ui` opens a new one";
+                Err(Status::failure(401, "Unauthorized", why))
+            }
+        }
+    }
+
+    /// The user of a session's token; `None` for tokens of other kinds.
+    pub(crate) fn user_of(&self, token: &str) -> Option<impl Future<Output = Result<UserInfo, Status>>> {
+        let secret = token.strip_prefix(TOKEN_PREFIX)?;
+        Some(async move { self.vault.get(Purpose::Session, secret).await?.ok_or_else(Status::unauthorized) })
+    }
+
+    /// Ends the caller's session, if its token is of one.
+    pub(crate) async fn end(&self, caller: &Caller) -> Result<(), Status> {
+        if let Credential::Token(token) = &caller.credential
+            && let Some(secret) = token.strip_prefix(TOKEN_PREFIX)
+        {
+            self.vault.take::<UserInfo>(Purpose::Session, secret).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_store::{Embedded, EmbeddedConfig};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_ends_with_its_certificate_and_the_first_code_is_good_once() {
+        let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+        let sessions = Sessions::new(Vault(store));
+        let ann = UserInfo::new("ann", ["team"]);
+        for (left_s, user) in [(600, Some(ann.clone())), (0, None)] {
+            let credential = Credential::Certificate { not_after_s: now_s() + left_s };
+            let (code, _) = sessions.code(&Caller { user: ann.clone(), credential }).await.unwrap();
+            let token = sessions.redeem(&code).await.unwrap();
+            assert_eq!(sessions.user_of(&token).unwrap().await.ok(), user);
+        }
+        let code = sessions.first_code(ann.clone());
+        assert!(sessions.redeem(&vault::new_secret("ann")).await.is_err());
+        let token = sessions.redeem(&code).await.unwrap();
+        assert_eq!(sessions.user_of(&token).unwrap().await.unwrap(), ann);
+        assert_eq!(sessions.redeem(&code).await.unwrap_err().code, 401);
+    }
+}

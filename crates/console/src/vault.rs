@@ -1,0 +1,175 @@
+//! Secrets that the console hands out, and what each stands for. They are in the cluster's store, so every master
+//! knows them, under a lease, so they go by themselves.
+//!
+//! | | |
+//! |---|---|
+//! | secret | 16 hex digits that name its owner, then 40 random ones: short enough for a label of a host name |
+//! | key | `/coracle/console/<purpose>/<owner>/<SHA-256 of the secret>` |
+//! | value | [`Entry`] as JSON, sealed by AES-256-GCM with a key that is derived from the secret |
+//!
+//! So a snapshot of the store gives away neither a secret nor the token that it stands for.
+
+use std::sync::Arc;
+
+use coracle_api::status::Status;
+use coracle_store::{DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest, RangeRequest, TxnRequest};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::wire::now_s;
+
+const OWNER_DIGITS: usize = 16;
+const RANDOM_BYTES: usize = 20;
+/// Secrets of one purpose that a user has at a time; beyond it the oldest ends.
+const PER_OWNER_MAX: usize = 64;
+
+/// What a secret is good for; it is good for nothing else.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Purpose {
+    Code,
+    Session,
+    Page,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Entry<T> {
+    /// Unix seconds. A lease may outlive it, since a new leader starts its time anew.
+    expires: i64,
+    value: T,
+}
+
+/// The secrets of a cluster.
+pub(crate) struct Vault(pub(crate) Arc<dyn Kv>);
+
+/// Whether text has the form of a secret.
+pub(crate) fn is_secret(text: &str) -> bool {
+    text.len() == OWNER_DIGITS + 2 * RANDOM_BYTES && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// A secret of `user` that stands for nothing yet.
+pub(crate) fn new_secret(user: &str) -> String {
+    let owner = hex::encode(Sha256::digest(user));
+    format!("{}{}", &owner[..OWNER_DIGITS], hex::encode(rand::random::<[u8; RANDOM_BYTES]>()))
+}
+
+impl Vault {
+    /// A new secret that stands for `value` until `expires`.
+    pub(crate) async fn issue(
+        &self,
+        purpose: Purpose,
+        user: &str,
+        value: impl Serialize,
+        expires: i64,
+    ) -> Result<String, Status> {
+        let secret = new_secret(user);
+        let mut sealed = serde_json::to_vec(&Entry { expires, value }).map_err(Status::internal)?;
+        let (cipher, nonce) = cipher(&secret).ok_or_else(|| Status::internal("no cipher"))?;
+        cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).map_err(Status::internal)?;
+
+        let owned = RangeRequest::new(KeyRange::prefix(prefix(purpose, &secret)));
+        let mut owned =
+            self.0.range(RangeRequest { keys_only: true, ..owned }).await.map_err(unavailable)?.kvs;
+        owned.sort_by_key(|kv| std::cmp::Reverse(kv.create_revision));
+        let oldest = owned.into_iter().skip(PER_OWNER_MAX - 1).take(PER_OWNER_MAX);
+        let mut success: Vec<Op> = oldest.map(|kv| delete(KeyRange::Key(kv.key))).collect();
+        let lease = self.0.lease_grant(0, (expires - now_s()).max(1)).await.map_err(unavailable)?.id;
+        success.push(Op::Put(PutRequest { lease, ..PutRequest::new(key(purpose, &secret), sealed) }));
+        self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(unavailable)?;
+        Ok(secret)
+    }
+
+    /// What a secret stands for, if it is known and has not ended.
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        purpose: Purpose,
+        secret: &str,
+    ) -> Result<Option<T>, Status> {
+        if !is_secret(secret) {
+            return Ok(None);
+        }
+        let request = RangeRequest::new(KeyRange::Key(key(purpose, secret).into()));
+        let found = self.0.range(request).await.map_err(unavailable)?;
+        Ok(found.kvs.first().and_then(|kv| open(secret, &kv.value)))
+    }
+
+    /// As [`Vault::get`], and ends the secret. Of several who take it at once, one gets it.
+    pub(crate) async fn take<T: DeserializeOwned>(
+        &self,
+        purpose: Purpose,
+        secret: &str,
+    ) -> Result<Option<T>, Status> {
+        // Read first, so that guessing writes nothing to the log.
+        let Some(value) = self.get(purpose, secret).await? else { return Ok(None) };
+        let success = vec![delete(KeyRange::Key(key(purpose, secret).into()))];
+        let done = self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(unavailable)?;
+        Ok(matches!(done.responses[..], [OpResponse::Delete(1, _)]).then_some(value))
+    }
+}
+
+fn open<T: DeserializeOwned>(secret: &str, sealed: &[u8]) -> Option<T> {
+    let ((cipher, nonce), mut sealed) = (cipher(secret)?, sealed.to_vec());
+    let entry: Entry<T> =
+        serde_json::from_slice(cipher.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?).ok()?;
+    (now_s() < entry.expires).then_some(entry.value)
+}
+
+/// Each key seals one message, so the nonce can be fixed.
+fn cipher(secret: &str) -> Option<(LessSafeKey, Nonce)> {
+    let key = UnboundKey::new(&AES_256_GCM, &Sha256::digest(format!("seal {secret}"))).ok()?;
+    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key(Default::default())))
+}
+
+fn prefix(purpose: Purpose, secret: &str) -> String {
+    let purpose = match purpose {
+        Purpose::Code => "codes",
+        Purpose::Session => "sessions",
+        Purpose::Page => "pages",
+    };
+    format!("/coracle/console/{purpose}/{}/", &secret[..OWNER_DIGITS])
+}
+
+fn key(purpose: Purpose, secret: &str) -> String {
+    format!("{}{}", prefix(purpose, secret), hex::encode(Sha256::digest(secret)))
+}
+
+fn delete(range: KeyRange) -> Op {
+    Op::Delete(DeleteRequest { range, prev_kv: false })
+}
+
+fn unavailable(error: coracle_store::Error) -> Status {
+    Status::service_unavailable(format!("the store does not answer: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_store::{Embedded, EmbeddedConfig};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_secret_is_good_for_one_purpose_and_a_while() {
+        let vault = Vault(Embedded::open(EmbeddedConfig::default()).await.unwrap());
+        let issue =
+            async |user, expires| vault.issue(Purpose::Code, user, "the token", expires).await.unwrap();
+        let get = async |purpose, secret: &str| vault.get::<String>(purpose, secret).await.unwrap();
+        let later = now_s() + 600;
+        let (first, bob) = (issue("ann", later).await, issue("bob", later).await);
+        assert_eq!(get(Purpose::Code, &first).await.as_deref(), Some("the token"));
+        assert_eq!(get(Purpose::Session, &first).await, None);
+        assert_eq!(get(Purpose::Code, &issue("eve", now_s()).await).await, None);
+
+        let stored = vault.0.range(RangeRequest::new(KeyRange::prefix("/"))).await.unwrap();
+        let stored = format!("{stored:?}");
+        assert!(!stored.contains("the token") && !stored.contains(&first[OWNER_DIGITS..]));
+
+        for _ in 0..PER_OWNER_MAX {
+            issue("ann", later).await;
+        }
+        assert_eq!(get(Purpose::Code, &first).await, None, "the oldest made room");
+        let takers = (0..8).map(|_| vault.take::<String>(Purpose::Code, &bob));
+        let taken = futures::future::try_join_all(takers).await.unwrap();
+        assert_eq!(taken.iter().flatten().count(), 1);
+    }
+}

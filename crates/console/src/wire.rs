@@ -1,0 +1,103 @@
+//! Reading requests and writing answers: bounded bodies, JSON, names that go into paths.
+
+use std::borrow::Cow;
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// Bytes of a request in JSON; beyond it: 413.
+const JSON_BYTES_MAX: usize = 16 << 10;
+/// Bytes of an object's name (RFC 1123).
+const NAME_BYTES_MAX: usize = 253;
+
+/// The outcome of a request.
+pub(crate) type Answer = Result<Response<Body>, Status>;
+
+/// A whole body; 413 beyond `bytes_max`.
+pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
+    match Limited::new(body, bytes_max).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            Err(Status::too_large(format_args!("limit is {bytes_max}")))
+        }
+        Err(error) => Err(Status::bad_request(format!("reading the body failed: {error}"))),
+    }
+}
+
+/// A body of JSON.
+pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
+    let body = read(body, JSON_BYTES_MAX).await?;
+    serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the body: {error}")))
+}
+
+/// An answer that no cache keeps: some hold credentials.
+pub(crate) fn json(value: &Value) -> Response<Body> {
+    let mut response = Response::new(Body::from(value.to_string()));
+    set(&mut response, header::CONTENT_TYPE, "application/json");
+    set(&mut response, header::CACHE_CONTROL, "no-store");
+    response
+}
+
+pub(crate) fn failure(status: &Status) -> Response<Body> {
+    let mut response = json(&serde_json::json!(status));
+    *response.status_mut() =
+        StatusCode::from_u16(status.http_code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response
+}
+
+pub(crate) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
+}
+
+pub(crate) fn set(response: &mut Response<Body>, name: HeaderName, value: &'static str) {
+    response.headers_mut().insert(name, HeaderValue::from_static(value));
+}
+
+pub(crate) fn header<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
+    parts.headers.get(name)?.to_str().ok()
+}
+
+/// Host and port that the client asked for.
+pub(crate) fn authority(parts: &Parts) -> &str {
+    parts.uri.authority().map(|it| it.as_str()).or_else(|| header(parts, "host")).unwrap_or_default()
+}
+
+/// A parameter of the query, unless it is empty.
+pub(crate) fn parameter<'a>(parts: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
+    let mut pairs = form_urlencoded::parse(parts.uri.query()?.as_bytes());
+    pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
+}
+
+/// The name of an object, which needs no escaping in a path or in PromQL; 400 for other text.
+pub(crate) fn name(text: &str) -> Result<&str, Status> {
+    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_name = text.len() <= NAME_BYTES_MAX
+        && text.bytes().next().is_some_and(is_letter)
+        && text.bytes().all(|byte| is_letter(byte) || matches!(byte, b'-' | b'.'));
+    if is_name { Ok(text) } else { Err(Status::bad_request(format!("{text:?} is no valid name"))) }
+}
+
+/// Unix seconds. Credentials end by the real clock, whatever tests do to the cluster's.
+pub(crate) fn now_s() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_cannot_leave_their_place() {
+        assert!(super::name("web-0.example").is_ok());
+        for text in ["", "..", "a/b", "a%2Fb", "a\"}", "a?b", "a:80"] {
+            assert!(super::name(text).is_err(), "{text}");
+        }
+    }
+}

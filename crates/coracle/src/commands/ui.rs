@@ -1,0 +1,145 @@
+//! `coracle ui`: opens the console, signed in as the user of a kubeconfig.
+//!
+//! Browsers do not know the cluster's authority, and teaching people to click past the warning would be worse than
+//! none. So the browser speaks plain HTTP on loopback: with the server itself if that is on this machine, else with
+//! this command, which checks the server's certificate and passes the bytes on. It adds no credentials, so other
+//! users of this machine gain nothing by the port.
+
+use std::io::Write as _;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsConnector;
+
+use super::told_to_stop;
+use crate::cli::UiArgs;
+use crate::images::kubeconfig_path;
+
+/// How long a server may take to answer a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Connections that are forwarded at a time; more wait to be accepted.
+const CONNECTIONS_MAX: usize = 512;
+
+pub(super) async fn run(arguments: UiArgs) -> Result<()> {
+    let kubeconfig = kubeconfig_path(arguments.kubeconfig.as_deref(), &arguments.dir.data_dir);
+    let client = coracle_client::remote(&kubeconfig, &crate::server::agent("ui")).await;
+    let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
+    let answer = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;
+    let answer = answer.map_err(|error| anyhow!("no console: {}", coracle_client::api_message(&error)))?;
+    let answer: serde_json::Value = serde_json::from_str(&answer)?;
+    let code = answer["code"].as_str().filter(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let code = code.context("the server answers with no code")?;
+
+    let server = Upstream::of(&kubeconfig).await?;
+    let show = |console: String| show(&format!("{console}#code={code}"), !arguments.no_open);
+    if arguments.direct {
+        return show(format!("{}/ui/", server.url.trim_end_matches('/')));
+    }
+    if let Some(address) = server.plain_address().await.filter(|_| arguments.port.is_none()) {
+        return show(crate::console::url(address));
+    }
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0)));
+    let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    show(crate::console::url(listener.local_addr()?))?;
+    eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
+    tokio::select! {
+        failed = Arc::new(server).forward(listener) => failed,
+        told = told_to_stop() => told,
+    }
+}
+
+/// Prints the address and opens it, where there is a browser.
+fn show(url: &str, open: bool) -> Result<()> {
+    writeln!(std::io::stdout(), "{url}")?;
+    if !open {
+        return Ok(());
+    }
+    let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+    let mut browser =
+        Command::new(std::env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or(opener.into()));
+    // In a group of its own, so that Ctrl-C here does not end the browser.
+    browser.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    if let Err(error) = browser.spawn() {
+        eprintln!("open this address within two minutes; {}: {error}", browser.get_program().display());
+    }
+    Ok(())
+}
+
+/// The API server, for a client that shows no credentials.
+struct Upstream {
+    url: String,
+    host: String,
+    port: u16,
+    name: ServerName<'static>,
+    tls: TlsConnector,
+}
+
+impl Upstream {
+    async fn of(kubeconfig: &Path) -> Result<Self> {
+        let options = KubeConfigOptions::default();
+        let mut config =
+            kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(kubeconfig)?, &options).await?;
+        config.auth_info = Default::default();
+        let url = &config.cluster_url;
+        let host = url.host().context("the kubeconfig names no host")?.trim_matches(['[', ']']).to_owned();
+        let mut tls = kube::client::ConfigExt::rustls_client_config(&config)?;
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(Self {
+            name: config.tls_server_name.clone().unwrap_or_else(|| host.clone()).try_into()?,
+            url: url.to_string(),
+            port: url.port_u16().unwrap_or(443),
+            host,
+            tls: Arc::new(tls).into(),
+        })
+    }
+
+    /// Where the server takes plain HTTP. A port of loopback that leads into a container is no such place.
+    async fn plain_address(&self) -> Option<SocketAddr> {
+        let ip: IpAddr =
+            if self.host == "localhost" { Ipv4Addr::LOCALHOST.into() } else { self.host.parse().ok()? };
+        let address = Some(SocketAddr::new(ip, self.port)).filter(|_| ip.is_loopback())?;
+        let probe = async {
+            let (mut stream, mut status) = (TcpStream::connect(address).await?, [0; 12]);
+            stream.write_all(b"GET /ui/api/config HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+            stream.read_exact(&mut status).await?;
+            ensure!(status.ends_with(b" 200"));
+            Ok(address)
+        };
+        tokio::time::timeout(CONNECT_TIMEOUT, probe).await.ok()?.ok()
+    }
+
+    async fn forward(self: Arc<Self>, listener: TcpListener) -> Result<()> {
+        let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            let turn = Arc::clone(&turns).acquire_owned().await?;
+            let (mut browser, _) = listener.accept().await?;
+            let server = Arc::clone(&self);
+            tokio::spawn(async move {
+                let connect = async {
+                    let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
+                    stream.set_nodelay(true).and(browser.set_nodelay(true))?;
+                    server.tls.connect(server.name.clone(), stream).await
+                };
+                match tokio::time::timeout(CONNECT_TIMEOUT, connect)
+                    .await
+                    .unwrap_or_else(|late| Err(late.into()))
+                {
+                    // Browsers end connections in every way; that is nothing to report.
+                    Ok(mut stream) => drop(tokio::io::copy_bidirectional(&mut browser, &mut stream).await),
+                    Err(error) => eprintln!("{}: {error}", server.url),
+                }
+                drop(turn);
+            });
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The web console, served by the API server: the same port, the same credentials, the same roles.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::config::{Backend, Frontend, Proof, TokenAuthenticator};
+use coracle_console::{ApiServer, Caller, Config, Credential, Files, Oidc, Prometheus, Service};
+use coracle_store::Kv;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{Method, Request, Response};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::ConsoleArgs;
+
+/// What `cargo xtask ui` had built when this program was.
+static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+/// What claim mappings usually need.
+const SCOPES: [&str; 3] = ["profile", "email", "groups"];
+
+/// The console of a master.
+#[derive(Debug)]
+pub(crate) struct Console(Service);
+
+impl Console {
+    /// Adds the console to the configuration of an API server, unless there is to be none.
+    pub(crate) fn install(
+        arguments: &ConsoleArgs,
+        api: &mut coracle_apiserver::Config,
+        kv: Arc<dyn Kv>,
+    ) -> Result<Option<Arc<Self>>> {
+        if arguments.no_console {
+            return Ok(None);
+        }
+        let prometheus = arguments.console_prometheus_url.clone().map(|url| {
+            let ca_pem = read(arguments.console_prometheus_ca_file.as_deref())?.unwrap_or_default();
+            anyhow::Ok(Prometheus {
+                url,
+                ca_pem,
+                token: read(arguments.console_prometheus_token_file.as_deref())?,
+            })
+        });
+        let console = Arc::new(Self(Service::new(Config {
+            files: arguments.console_dir.clone().map_or(Files::Embedded(EMBEDDED), Files::Dir),
+            kv,
+            oidc: oidc(arguments, api.authentication.configuration.as_deref())?,
+            prometheus: prometheus.transpose()?,
+        })));
+        api.frontend = Some(console.clone());
+        api.authentication.sessions = Some(console.clone());
+        Ok(Some(console))
+    }
+
+    /// A code with which the administrator signs in once.
+    pub(crate) fn first_code(&self, admin: UserInfo) -> String {
+        self.0.first_code(admin)
+    }
+}
+
+/// Where a browser on this machine finds the console of a server: on loopback without TLS.
+pub(crate) fn url(server: SocketAddr) -> String {
+    format!("{}://{server}/ui/", if server.ip().is_loopback() { "http" } else { "https" })
+}
+
+/// The issuer of the `AuthenticationConfiguration` that has the console's client as an audience. The API server
+/// reports what is wrong with that file.
+fn oidc(arguments: &ConsoleArgs, configuration: Option<&str>) -> Result<Option<Oidc>> {
+    let configuration: Value =
+        configuration.and_then(|text| serde_saphyr::from_str(text).ok()).unwrap_or_default();
+    let issuers = configuration["jwt"].as_array().into_iter().flatten().map(|it| &it["issuer"]);
+    let mut clients = issuers.flat_map(|issuer| {
+        let audiences = issuer["audiences"].as_array().into_iter().flatten();
+        audiences.filter_map(move |audience| Some((issuer, audience.as_str()?)))
+    });
+    let wanted = arguments.console_oidc_client_id.as_deref();
+    let Some((issuer, client_id)) = clients.find(|(_, id)| wanted.is_none_or(|wanted| wanted == *id)) else {
+        ensure!(wanted.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
+        return Ok(None);
+    };
+    let text = |key: &str| issuer[key].as_str().unwrap_or_default().to_owned();
+    let well_known = || format!("{}/.well-known/openid-configuration", text("url").trim_end_matches('/'));
+    let scopes = &arguments.console_oidc_scopes;
+    Ok(Some(Oidc {
+        issuer: text("url"),
+        discovery_url: Some(text("discoveryURL")).filter(|url| !url.is_empty()).unwrap_or_else(well_known),
+        ca_pem: text("certificateAuthority"),
+        client_id: client_id.to_owned(),
+        client_secret: read(arguments.console_oidc_client_secret_file.as_deref())?,
+        scopes: if scopes.is_empty() { SCOPES.map(str::to_owned).to_vec() } else { scopes.clone() },
+    }))
+}
+
+fn read(file: Option<&Path>) -> Result<Option<String>> {
+    let read = |file: &Path| std::fs::read_to_string(file).with_context(|| file.display().to_string());
+    Ok(file.map(read).transpose()?.map(|text| text.trim().to_owned()))
+}
+
+impl Frontend for Console {
+    fn serves(&self, parts: &Parts) -> bool {
+        Service::serves(parts)
+    }
+
+    fn answer(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        self.0.answer(Arc::new(Api(backend)), request)
+    }
+}
+
+impl TokenAuthenticator for Console {
+    fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>> {
+        self.0.user_of(token)
+    }
+}
+
+struct Api(Backend);
+
+impl ApiServer for Api {
+    fn identify<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>> {
+        Box::pin(async move {
+            let (user, proof) = self.0.identify(parts).await?;
+            let credential = match proof {
+                Proof::Token(token) => Credential::Token(token),
+                Proof::Certificate(not_after_s) => Credential::Certificate { not_after_s },
+                Proof::Impersonation => Credential::Impersonation,
+            };
+            Ok(Caller { user, credential })
+        })
+    }
+
+    fn authorize<'a>(
+        &'a self,
+        user: &'a UserInfo,
+        method: Method,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        async move { self.0.authorize(user, &method, path).await }.boxed()
+    }
+
+    fn call(&self, user: UserInfo, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        self.0.call(user, request).boxed()
+    }
+
+    fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        self.0.proxy(user, prefix, request).boxed()
+    }
+
+    fn stopping(&self) -> CancellationToken {
+        self.0.stopping()
+    }
+}

@@ -1,0 +1,26 @@
+//! `/modules/<namespace>/<pod>`: what the runtime says of the WebAssembly modules that a pod's containers run.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use coracle_plan::kubelet::ContainerPhase;
+use serde_json::{Value, json};
+
+use super::Host;
+
+/// A container that has just ended is left out, as are all of a runtime that knows no modules.
+pub(super) async fn serve(
+    State(host): State<Arc<Host>>,
+    Path((namespace, pod)): Path<(String, String)>,
+) -> Json<Value> {
+    let records = host.pods.find(&namespace, &pod).map(|entry| entry.observed().containers.clone());
+    let mut containers = Vec::new();
+    for record in records.iter().flat_map(|all| all.iter()).filter(|it| it.state == ContainerPhase::Running) {
+        if let Ok(Some(mut about)) = host.runtime.container_module(&record.id).await {
+            about.insert("name".to_owned(), record.name.as_str().into());
+            containers.push(about);
+        }
+    }
+    Json(json!({ "containers": containers }))
+}
