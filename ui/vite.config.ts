@@ -2,6 +2,7 @@
 import { appendFileSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
+import optimizeLocales from "@react-aria/optimize-locales-plugin";
 import react from "@vitejs/plugin-react";
 import type { Plugin } from "vite";
 import { defineConfig } from "vitest/config";
@@ -14,13 +15,14 @@ export default defineConfig({
   base: "/ui/",
   // The server puts a fresh nonce in place of this word.
   html: { cspNonce: "__CSP_NONCE__" },
-  plugins: [react(), precompress()],
+  plugins: [react(), { ...optimizeLocales.vite({ locales: ["en-US"] }), enforce: "pre" }, precompress()],
   build: {
     target: ["chrome123", "firefox128", "safari17.5"],
     // The Content-Security-Policy allows no data: URLs for fonts.
     assetsInlineLimit: 0,
     license: { fileName: LICENSES },
     modulePreload: { polyfill: false },
+    chunkSizeWarningLimit: 600,
     reportCompressedSize: false,
   },
   test: { include: ["src/**/*.test.ts"] },

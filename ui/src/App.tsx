@@ -1,12 +1,20 @@
 /** The console as a whole: sign-in, or the shell around the current route. */
 import { Router } from "wouter";
+import { Loading } from "./components";
 import { Routes } from "./routes";
+import { SignIn } from "./session/SignIn";
+import { attempt } from "./session/session";
+import { token } from "./session/token";
 import { Shell } from "./shell/Shell";
+import { useStore } from "./store";
 
 /** The root component. */
 export function App() {
+  const bearer = useStore(token);
+  if (useStore(attempt).pending) return <Loading />;
+  if (!bearer) return <SignIn />;
   return (
-    <Router base="/ui">
+    <Router base="/ui" key={bearer}>
       <Shell>
         <Routes />
       </Shell>

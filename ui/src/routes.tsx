@@ -4,7 +4,12 @@ import { lazy } from "react";
 import { Route, Switch } from "wouter";
 import { Overview } from "./applications/Overview";
 import { Empty, Page } from "./components";
+import { KindsPage } from "./lists/KindsPage";
+import { ListPage } from "./lists/ListPage";
 
+const ObjectPage = lazy(() => import("./objects/ObjectPage"));
+const CreatePage = lazy(() => import("./editor/CreatePage"));
+const LogsPage = lazy(() => import("./logs/LogsPage"));
 const ApplicationPage = lazy(async () => ({
   default: (await import("./applications/ApplicationPage")).ApplicationPage,
 }));
@@ -15,6 +20,11 @@ export function Routes() {
     <Switch>
       <Route path="/" component={Overview} />
       <Route path="/applications/:namespace/:kind/:name" component={ApplicationPage} />
+      <Route path="/r" component={KindsPage} />
+      <Route path="/r/:id" component={ListPage} />
+      <Route path="/r/:id/:namespace/:name/:tab?">{(params) => <ObjectPage params={params} />}</Route>
+      <Route path="/create" component={CreatePage} />
+      <Route path="/logs" component={LogsPage} />
       <Route>
         <Page title="Not found">
           <Empty icon={Compass} title="The console has no such page." />

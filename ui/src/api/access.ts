@@ -44,3 +44,9 @@ export function can(verb: string, resource: Resource, scope: Scope = {}): Promis
 export function useCan(verb: string, resource: Resource, scope: Scope = {}): boolean | undefined {
   return useAsync(JSON.stringify([verb, resource, scope]), () => can(verb, resource, scope)).value;
 }
+
+/** Those of `resources` that the user may list in `namespace`. */
+export async function listable<R extends Resource>(resources: R[], namespace: string | undefined): Promise<R[]> {
+  const allowed = await Promise.all(resources.map((resource) => can("list", resource, { namespace })));
+  return resources.filter((_, index) => allowed[index]);
+}

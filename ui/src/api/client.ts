@@ -26,6 +26,8 @@ export interface RequestOptions {
   signal?: AbortSignal;
   /** A pod answers, through the proxy: any status is returned, none ends the session, and no redirect is followed. */
   foreign?: boolean;
+  /** In place of the session's token; empty for none. */
+  bearer?: string;
 }
 
 /** The name under which the console's writes appear in `managedFields`. */
@@ -41,7 +43,7 @@ const PATCH_TYPES = {
 /** Sends a request. Throws an `ApiError` unless the answer is a success; a 401 also ends the session. */
 export async function request(path: string, options: RequestOptions = {}): Promise<Response> {
   const { method, query, body, signal, foreign } = options;
-  const bearer = token.get();
+  const bearer = options.bearer ?? token.get();
   const isJson = body !== undefined && !(body instanceof Blob);
   const headers = {
     ...(bearer && { Authorization: `Bearer ${bearer}` }),

@@ -25,6 +25,8 @@ export interface Column {
 /** A row of the server's Table, with the metadata of its object. */
 export interface Row extends KubeObject {
   cells: unknown[];
+  /** When it arrived, in Unix milliseconds: ages in its cells count from then. */
+  receivedMs: number;
 }
 
 /** One cause of a refusal, often a field. */

@@ -16,7 +16,7 @@ export interface WatchSpec {
   form: Form;
   labelSelector?: string;
   fieldSelector?: string;
-  /** For the few resources that cannot be watched. */
+  /** For the few resources that cannot be watched, and for questions that are asked once. */
   listOnly?: boolean;
 }
 
@@ -154,7 +154,9 @@ export class Watch {
 
   private decode(payload: Payload, plain: KubeObject[]): KubeObject[] {
     if (this.columns.length === 0 && payload.columnDefinitions) this.columns = payload.columnDefinitions;
-    const objects = payload.rows?.map(({ cells, object }) => ({ cells, metadata: object.metadata })) ?? plain;
+    const receivedMs = Date.now();
+    const objects =
+      payload.rows?.map(({ cells, object }) => ({ cells, receivedMs, metadata: object.metadata })) ?? plain;
     // They are half of an object's size. `delete` would turn the metadata into a slow, larger dictionary.
     for (const { metadata } of objects) metadata.managedFields &&= undefined;
     return objects;
@@ -179,9 +181,22 @@ export class Watch {
   }
 
   private setDisconnected(now: boolean): void {
+    if (now && this.abort.signal.aborted) return;
     if (now !== this.isDisconnected) disconnected.set(disconnected.get() + (now ? 1 : -1));
     this.isDisconnected = now;
   }
+}
+
+/** Lists a collection once. A failure is in the result. */
+export function listOnce<T>(spec: WatchSpec): Promise<Collection<T>> {
+  const watch = new Watch({ ...spec, listOnly: true });
+  return new Promise((resolve) => {
+    watch.store.subscribe(() => {
+      if (watch.store.get().loading) return;
+      watch.stop();
+      resolve(watch.store.get() as Collection<T>);
+    });
+  });
 }
 
 function key({ metadata }: KubeObject): string {

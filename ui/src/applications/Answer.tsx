@@ -55,7 +55,6 @@ export function Answer({ application, service, state }: { application: Applicati
               <Badge tone={status >= 500 ? "bad" : status >= 400 ? "warn" : "ok"}>{status || "Redirect"}</Badge>
               <span className="muted">{[SECONDS.format(milliseconds / 1000), type].filter(Boolean).join(" · ")}</span>
             </div>
-            {/* biome-ignore lint/a11y/noNoninteractiveTabindex: what scrolls must be reachable by keyboard */}
             {body && <pre tabIndex={0}>{body}</pre>}
           </>
         )}

@@ -96,7 +96,6 @@ export function Facts({ facts }: { facts: [name: string, value: ReactNode][] }) 
 /** A short table with all its rows, which are the children. It scrolls sideways where it does not fit. */
 export function SimpleTable({ label, head, children }: { label: string; head: string[]; children: ReactNode }) {
   return (
-    // biome-ignore lint/a11y/noNoninteractiveTabindex: what scrolls must be reachable by keyboard
     <div className="simple-table" tabIndex={0}>
       <table aria-label={label}>
         <thead>

@@ -1,13 +1,107 @@
-/** What surrounds every view. */
-import { type ReactNode, Suspense } from "react";
-import { Loading, Toaster } from "../components";
+/** What surrounds every view: the sidebar, the keys that work everywhere, and what holds for the whole cluster. */
+import "./shell.css";
+import { Menu as MenuIcon, Search } from "lucide-react";
+import { type ReactNode, Suspense, useEffect, useRef, useState } from "react";
+import * as Aria from "react-aria-components";
+import { useLocation } from "wouter";
+import { useCan } from "../api/access";
+import { refreshDiscovery } from "../api/discovery";
+import { PODS } from "../api/resources";
+import { disconnected } from "../api/watch";
+import { Button, Loading, Notice, Toaster } from "../components";
+import { useNamespace } from "../session/namespace";
+import { useStore } from "../store";
+import { DropTarget } from "../wasm/DropTarget";
+import { ErrorBoundary } from "./ErrorBoundary";
+import { NamespacePicker, Palette } from "./Palette";
+import { Brand, type Overlay, Sidebar } from "./Sidebar";
 
 /** The frame around `children`. */
 export function Shell({ children }: { children: ReactNode }) {
+  const [overlay, setOverlay] = useState<Overlay>();
+  const close = () => setOverlay(undefined);
+  const [location] = useLocation();
+  const main = useRef<HTMLElement>(null);
+  useEffect(() => void refreshDiscovery(), []);
+  useShortcuts(setOverlay);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: each new view starts at its top
+  useEffect(() => {
+    main.current?.scrollTo(0, 0);
+    // The link that had the focus may be gone with the last view.
+    if (document.activeElement === document.body) main.current?.focus();
+  }, [location]);
   return (
-    <main>
-      <Suspense fallback={<Loading />}>{children}</Suspense>
+    <div className="shell">
+      <button type="button" className="skip button primary" onClick={() => main.current?.focus()}>
+        Skip to content
+      </button>
+      <header className="topbar">
+        <Button variant="quiet" icon={MenuIcon} aria-label="Navigation" onPress={() => setOverlay("drawer")} />
+        <Brand />
+        <Button variant="quiet" icon={Search} aria-label="Search" onPress={() => setOverlay("palette")} />
+      </header>
+      <aside>
+        <Sidebar onOverlay={setOverlay} />
+      </aside>
+      <div className="content">
+        <Banners onChooseNamespace={() => setOverlay("namespace")} />
+        <main ref={main} tabIndex={0}>
+          <ErrorBoundary location={location}>
+            <Suspense fallback={<Loading />}>{children}</Suspense>
+          </ErrorBoundary>
+        </main>
+      </div>
+      {overlay === "palette" && <Palette onClose={close} />}
+      {overlay === "namespace" && <NamespacePicker onClose={close} />}
+      <Aria.ModalOverlay className="scrim" isOpen={overlay === "drawer"} isDismissable onOpenChange={close}>
+        <Aria.Modal className="drawer">
+          <Aria.Dialog aria-label="Navigation">
+            <Sidebar onOverlay={setOverlay} />
+          </Aria.Dialog>
+        </Aria.Modal>
+      </Aria.ModalOverlay>
+      <DropTarget />
       <Toaster />
-    </main>
+    </div>
   );
+}
+
+function Banners({ onChooseNamespace }: { onChooseNamespace: () => void }) {
+  const namespace = useNamespace();
+  const isDenied = useCan("list", PODS, { namespace }) === false;
+  return (
+    <div className="banners">
+      {useStore(disconnected) > 0 && (
+        <Notice tone="warn">The connection to the cluster is lost, so what you see may be old. Trying again…</Notice>
+      )}
+      {isDenied && (
+        <Notice tone="info">
+          <div className="row">
+            {namespace ? `You may not see what runs in ${namespace}.` : "Your rights do not cover all namespaces."}
+            <Button onPress={onChooseNamespace}>Choose a namespace</Button>
+          </div>
+        </Notice>
+      )}
+    </div>
+  );
+}
+
+function useShortcuts(setOverlay: (overlay: Overlay) => void): void {
+  useEffect(() => {
+    const onKeyDown = (event: KeyboardEvent) => {
+      if (event.defaultPrevented || !(event.target instanceof Element)) return;
+      if (event.key === "k" && (event.ctrlKey || event.metaKey)) {
+        event.preventDefault();
+        setOverlay("palette");
+      } else if (
+        event.key === "/" &&
+        !event.target.closest("input, textarea, select, [contenteditable], [role=dialog]")
+      ) {
+        event.preventDefault();
+        document.querySelector<HTMLElement>("main .search-field input")?.focus();
+      }
+    };
+    window.addEventListener("keydown", onKeyDown);
+    return () => window.removeEventListener("keydown", onKeyDown);
+  }, [setOverlay]);
 }

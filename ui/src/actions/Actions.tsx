@@ -1,0 +1,93 @@
+/** What can be done to an object: as buttons, and in the palette. Only what the user may do is offered. */
+import "./actions.css";
+import { Ban, CircleCheck, History, type LucideIcon, RotateCw, Scaling, Trash2, Truck } from "lucide-react";
+import { type ComponentType, useMemo, useState } from "react";
+import { can } from "../api/access";
+import { useAsync } from "../api/hooks";
+import { resourceId } from "../api/resources";
+import { Button } from "../components";
+import type { ObjectProps } from "../objects/tabs";
+import { useViewCommands } from "../shell/commands";
+import type { ActionProps } from "./Confirm";
+import { Delete } from "./Delete";
+import { Cordon, Drain, isCordoned } from "./nodes";
+import { RollBack } from "./RollBack";
+import { Restart, Scale } from "./workloads";
+
+interface Action {
+  label: string;
+  icon: LucideIcon;
+  dialog: ComponentType<ActionProps>;
+  applies: (props: ObjectProps) => boolean;
+  /** The right that it takes, on the object or on its subresource. */
+  verb: string;
+  subresource?: string;
+}
+
+const rollsOut = ({ resource }: ObjectProps) =>
+  /^(deployment|statefulset|daemonset)s\.apps$/.test(resourceId(resource));
+const isNode = ({ resource }: ObjectProps) => resourceId(resource) === "nodes";
+
+const ACTIONS: Action[] = [
+  {
+    label: "Scale",
+    icon: Scaling,
+    dialog: Scale,
+    verb: "patch",
+    subresource: "scale",
+    applies: ({ resource }) => resource.subresources.includes("scale"),
+  },
+  { label: "Restart", icon: RotateCw, dialog: Restart, verb: "patch", applies: rollsOut },
+  { label: "Roll back", icon: History, dialog: RollBack, verb: "patch", applies: rollsOut },
+  {
+    label: "Cordon",
+    icon: Ban,
+    dialog: Cordon,
+    verb: "patch",
+    applies: (props) => isNode(props) && !isCordoned(props.object),
+  },
+  {
+    label: "Uncordon",
+    icon: CircleCheck,
+    dialog: Cordon,
+    verb: "patch",
+    applies: (props) => isNode(props) && isCordoned(props.object),
+  },
+  { label: "Drain", icon: Truck, dialog: Drain, verb: "patch", applies: isNode },
+  {
+    label: "Delete",
+    icon: Trash2,
+    dialog: Delete,
+    verb: "delete",
+    applies: ({ resource }) => resource.verbs.includes("delete"),
+  },
+];
+
+/** The buttons, and the dialog of the one that was pressed. */
+export function Actions(props: ObjectProps) {
+  const { resource, object } = props;
+  const { name, namespace, uid } = object.metadata;
+  const [open, setOpen] = useState<Action>();
+  const applicable = useMemo(() => ACTIONS.filter(({ applies }) => applies({ resource, object })), [resource, object]);
+  const allowed = useAsync(uid, () =>
+    Promise.all(ACTIONS.map(({ verb, subresource }) => can(verb, resource, { namespace, name, subresource }))),
+  ).value;
+  const commands = useMemo(
+    () =>
+      applicable
+        .filter((action) => allowed?.[ACTIONS.indexOf(action)])
+        .map((action) => ({ label: action.label, icon: action.icon, detail: name, run: () => setOpen(action) })),
+    [applicable, allowed, name],
+  );
+  useViewCommands(commands);
+  return (
+    <div className="row object-actions">
+      {commands.map(({ label, icon, run }) => (
+        <Button key={label} icon={icon} onPress={run}>
+          {label}
+        </Button>
+      ))}
+      {open && <open.dialog {...props} onClose={() => setOpen(undefined)} />}
+    </div>
+  );
+}

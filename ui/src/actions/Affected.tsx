@@ -1,0 +1,14 @@
+/** The objects that an action reaches. */
+
+/** A list of things, each with a remark. */
+export function Affected({ label, entries }: { label: string; entries: [thing: string, remark: string][] }) {
+  return (
+    <ul className="affected" aria-label={label} tabIndex={0}>
+      {entries.map(([thing, remark]) => (
+        <li key={thing}>
+          <strong>{thing}</strong> <span className="muted">{remark}</span>
+        </li>
+      ))}
+    </ul>
+  );
+}

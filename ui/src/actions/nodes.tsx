@@ -1,0 +1,98 @@
+/** Cordon, uncordon and drain. */
+import type { Node, Pod } from "kubernetes-types/core/v1";
+import { useEffect, useState } from "react";
+import { patch } from "../api/client";
+import { useAction, useList } from "../api/hooks";
+import { NODES, objectPath, PODS } from "../api/resources";
+import { podsOf } from "../api/selectors";
+import type { KubeObject, Stored } from "../api/types";
+import { Button, Checkbox, Dialog, ErrorNotice, Loading, Notice } from "../components";
+import { Affected } from "./Affected";
+import { type ActionProps, Confirm } from "./Confirm";
+import { evict, loss, stays } from "./drain";
+
+/** Whether a node takes no new pods. */
+export function isCordoned(node: KubeObject): boolean {
+  return (node as Node).spec?.unschedulable === true;
+}
+
+/** Cordons a node, or uncordons one that was cordoned when the dialog opened. */
+export function Cordon({ object, onClose }: ActionProps) {
+  const [cordon] = useState(!isCordoned(object));
+  const { name } = object.metadata;
+  const run = async () => {
+    await setCordoned(object, cordon);
+    return cordon ? `${name} takes no new pods.` : `${name} takes pods again.`;
+  };
+  return (
+    <Confirm verb={cordon ? "Cordon" : "Uncordon"} name={name} run={run} onClose={onClose}>
+      <p>
+        {cordon ? "No new pods are scheduled to it. Those that it has stay." : "New pods may be scheduled to it again."}
+      </p>
+    </Confirm>
+  );
+}
+
+/** Cordons a node and evicts its pods. The page does this, so it stops when the dialog is closed. */
+export function Drain({ object, onClose }: ActionProps) {
+  const { name } = object.metadata;
+  const pods = useList<Pod>(PODS, podsOf(NODES, object));
+  const leaving = pods.items.filter((pod) => !stays(pod));
+  const [accepted, setAccepted] = useState(false);
+  const [blocked, setBlocked] = useState<Record<string, string>>({});
+  const [evicted, setEvicted] = useState(false);
+  const [abort] = useState(() => new AbortController());
+  useEffect(() => () => abort.abort(), [abort]);
+  const action = useAction();
+  const drain = async () => {
+    await setCordoned(object, true);
+    const block = (pod: Stored<Pod>) => (why: string) => setBlocked((all) => ({ ...all, [pod.metadata.uid]: why }));
+    await Promise.all(leaving.map((pod) => evict(pod, abort.signal, block(pod))));
+    setEvicted(true);
+  };
+  const isDrained = evicted && leaving.length === 0;
+  const needsConsent = leaving.some(loss);
+  return (
+    <Dialog title={`Drain ${name}`} onClose={onClose}>
+      <p>
+        It is cordoned and its pods are evicted, as far as their disruption budgets allow. Pods of DaemonSets and static
+        pods stay.
+      </p>
+      {pods.loading && <Loading />}
+      {leaving.length > 0 && (
+        <Affected
+          label="Pods to evict"
+          entries={leaving.map((pod) => {
+            const { namespace, name, uid, deletionTimestamp } = pod.metadata;
+            return [`${namespace}/${name}`, deletionTimestamp ? "Stopping" : (blocked[uid] ?? loss(pod) ?? "")];
+          })}
+        />
+      )}
+      {needsConsent && (
+        <Checkbox isSelected={accepted} onChange={setAccepted}>
+          Evict pods even if something is lost with them
+        </Checkbox>
+      )}
+      <ErrorNotice error={action.error ?? pods.error} action="drain this node" />
+      {action.pending && <Notice tone="info">Evicting. Closing this dialog stops it; the node stays cordoned.</Notice>}
+      {isDrained && <Notice tone="ok">{name} is drained.</Notice>}
+      <div className="dialog-actions">
+        <Button onPress={onClose}>{isDrained ? "Done" : "Cancel"}</Button>
+        {!isDrained && (
+          <Button
+            variant="danger"
+            isPending={action.pending}
+            onPress={() => action.run(drain)}
+            isDisabled={pods.loading || pods.error !== undefined || (needsConsent && !accepted)}
+          >
+            Drain
+          </Button>
+        )}
+      </div>
+    </Dialog>
+  );
+}
+
+function setCordoned(node: KubeObject, cordoned: boolean): Promise<unknown> {
+  return patch(objectPath(NODES, node), "merge", { spec: { unschedulable: cordoned || null } });
+}

@@ -1,0 +1,38 @@
+/** Which pods belong to an object. */
+import type { LabelSelector } from "kubernetes-types/meta/v1";
+import type { Selection } from "./hooks";
+import { type Resource, resourceId } from "./resources";
+import type { KubeObject } from "./types";
+
+const BY_LABEL_SELECTOR = [
+  "deployments.apps",
+  "replicasets.apps",
+  "statefulsets.apps",
+  "daemonsets.apps",
+  "jobs.batch",
+];
+const BY_LABELS = ["services", "replicationcontrollers"];
+
+/** The pods that a workload or a Service selects, or that a node runs; undefined for other objects. */
+export function podsOf(
+  resource: Resource,
+  object: KubeObject & { spec?: { selector?: unknown } },
+): Selection | undefined {
+  const id = resourceId(resource);
+  if (id === "nodes") return { fieldSelector: `spec.nodeName=${object.metadata.name}` };
+  const selector = object.spec?.selector;
+  let labelSelector = "";
+  if (BY_LABEL_SELECTOR.includes(id)) labelSelector = formatSelector(selector ?? {});
+  if (BY_LABELS.includes(id)) labelSelector = formatSelector({ matchLabels: selector as Record<string, string> });
+  return labelSelector ? { namespace: object.metadata.namespace, labelSelector } : undefined;
+}
+
+/** A selector in the form that a query takes. */
+export function formatSelector({ matchLabels = {}, matchExpressions = [] }: LabelSelector): string {
+  const expressions = matchExpressions.map(({ key, operator, values = [] }) => {
+    if (operator === "Exists") return key;
+    if (operator === "DoesNotExist") return `!${key}`;
+    return `${key} ${operator.toLowerCase()} (${values.join(",")})`;
+  });
+  return [...Object.entries(matchLabels).map(([key, value]) => `${key}=${value}`), ...expressions].join(",");
+}

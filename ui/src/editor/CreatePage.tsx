@@ -1,0 +1,51 @@
+/** Any manifest, typed or pasted, as `kubectl apply --server-side` would send it. */
+import { useState } from "react";
+import { useLocation, useSearchParams } from "wouter";
+import { findById, useDiscovery } from "../api/discovery";
+import { useAction } from "../api/hooks";
+import { apiVersion, objectRoute } from "../api/resources";
+import { Button, ErrorNotice, Page, toast } from "../components";
+import { useNamespace } from "../session/namespace";
+import { type Change, planApply } from "./changes";
+import { useDraft } from "./drafts";
+import { Editor } from "./Editor";
+import { Review } from "./Review";
+
+/** The route `/create`; `?resource=` chooses what the text begins with. */
+export default function CreatePage() {
+  const [, navigate] = useLocation();
+  const id = useSearchParams()[0].get("resource") ?? "";
+  const resource = findById(useDiscovery().resources, id);
+  const namespace = useNamespace() || "default";
+  const template = resource ? `apiVersion: ${apiVersion(resource)}\nkind: ${resource.kind}\nmetadata:\n  name: \n` : "";
+  const { text, edit, discard } = useDraft(`create ${id}`, template);
+  const [changes, setChanges] = useState<Change[]>();
+  const action = useAction();
+  const review = () => action.run(async () => setChanges(await planApply(text, namespace)));
+  return (
+    <Page fill title="Create from YAML">
+      <Editor text={text} onChange={edit} onSubmit={review} />
+      <ErrorNotice error={action.error} action="apply this" />
+      <div className="row editor-actions">
+        <span className="muted">Objects that name no namespace go into {namespace}. Separate several by ---.</span>
+        <Button isDisabled={text === template} onPress={discard}>
+          Discard
+        </Button>
+        <Button variant="primary" isPending={action.pending} onPress={review}>
+          Review changes
+        </Button>
+      </div>
+      {changes && (
+        <Review
+          changes={changes}
+          onClose={() => setChanges(undefined)}
+          onApplied={(results) => {
+            discard();
+            toast(results.length === 1 ? "The object is applied." : `${results.length} objects are applied.`);
+            if (results[0]) navigate(objectRoute(results[0].resource, results[0].object.metadata));
+          }}
+        />
+      )}
+    </Page>
+  );
+}

@@ -1,0 +1,116 @@
+/** CodeMirror for manifests. Tab leaves it, as any other field, unless a completion is offered. */
+import "./editor.css";
+import { acceptCompletion } from "@codemirror/autocomplete";
+import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
+import { yaml } from "@codemirror/lang-yaml";
+import { foldGutter, foldKeymap, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
+import { forEachDiagnostic, lintKeymap } from "@codemirror/lint";
+import { searchKeymap } from "@codemirror/search";
+import { EditorState, type Extension, Transaction } from "@codemirror/state";
+import { EditorView, highlightActiveLine, highlightSpecialChars, keymap, lineNumbers } from "@codemirror/view";
+import { tags } from "@lezer/highlight";
+import { useEffect, useEffectEvent, useRef, useState } from "react";
+import { Status } from "../components";
+import { styleNonce } from "../csp";
+import { assistance } from "./assist";
+
+interface EditorProps {
+  text: string;
+  readOnly?: boolean;
+  onChange: (text: string) => void;
+  /** Ctrl-S or Ctrl-Enter. */
+  onSubmit: () => void;
+}
+
+const HIGHLIGHTS = HighlightStyle.define([
+  { tag: tags.definition(tags.propertyName), color: "var(--accent)" },
+  { tag: [tags.string, tags.special(tags.string)], color: "var(--ok)" },
+  { tag: [tags.comment, tags.separator, tags.punctuation, tags.meta], color: "var(--muted)" },
+  { tag: [tags.labelName, tags.typeName], color: "var(--violet)" },
+]);
+
+/** The editor, with its first problem in a line below it. */
+export function Editor({ text, readOnly = false, onChange, onSubmit }: EditorProps) {
+  const host = useRef<HTMLDivElement>(null);
+  const view = useRef<EditorView>(null);
+  const [problem, setProblem] = useState("");
+  const changed = useEffectEvent(onChange);
+  const submit = useEffectEvent(onSubmit);
+  const initial = useEffectEvent(() => text);
+  useEffect(() => {
+    const listener = EditorView.updateListener.of(({ docChanged, state, transactions }) => {
+      if (docChanged && !transactions.some((each) => each.annotation(Transaction.remote)))
+        changed(state.doc.toString());
+      setProblem(firstProblem(state));
+    });
+    const editor = new EditorView({
+      parent: host.current ?? undefined,
+      doc: initial(),
+      extensions: [extensions(readOnly, () => submit()), listener],
+    });
+    view.current = editor;
+    return () => editor.destroy();
+  }, [readOnly]);
+  useEffect(() => {
+    if (view.current) replaceText(view.current, text);
+  }, [text]);
+  return (
+    <div className="card editor">
+      <div ref={host} />
+      <div className="editor-status" role="status">
+        {problem ? (
+          <Status tone="bad">{problem}</Status>
+        ) : (
+          !readOnly && "Ctrl-Space completes, F8 goes to the next problem, Ctrl-S reviews."
+        )}
+      </div>
+    </div>
+  );
+}
+
+function extensions(readOnly: boolean, submit: () => void): Extension {
+  const run = () => {
+    submit();
+    return true;
+  };
+  const own = [
+    { key: "Mod-s", run },
+    { key: "Mod-Enter", run },
+    { key: "Tab", run: acceptCompletion },
+  ];
+  return [
+    EditorView.cspNonce.of(styleNonce()),
+    EditorView.contentAttributes.of({ "aria-label": "YAML", tabindex: "0" }),
+    EditorState.readOnly.of(readOnly),
+    keymap.of([...own, ...defaultKeymap, ...historyKeymap, ...searchKeymap, ...foldKeymap, ...lintKeymap]),
+    assistance(),
+    lineNumbers(),
+    foldGutter(),
+    history(),
+    highlightActiveLine(),
+    highlightSpecialChars(),
+    yaml(),
+    syntaxHighlighting(HIGHLIGHTS),
+  ];
+}
+
+/** Replaces only the part that differs, so that the cursor and the scroll position stay. */
+function replaceText(view: EditorView, text: string): void {
+  const old = view.state.doc.toString();
+  if (old === text) return;
+  const shorter = Math.min(old.length, text.length);
+  let from = 0;
+  while (from < shorter && old[from] === text[from]) from += 1;
+  let tail = 0;
+  while (tail < shorter - from && old.at(-tail - 1) === text.at(-tail - 1)) tail += 1;
+  view.dispatch({
+    changes: { from, to: old.length - tail, insert: text.slice(from, text.length - tail) },
+    annotations: [Transaction.remote.of(true), Transaction.addToHistory.of(false)],
+  });
+}
+
+function firstProblem(state: EditorState): string {
+  const all: string[] = [];
+  forEachDiagnostic(state, ({ message }, from) => all.push(`Line ${state.doc.lineAt(from).number}: ${message}`));
+  return all.length > 1 ? `${all[0]} (and ${all.length - 1} more)` : (all[0] ?? "");
+}

@@ -1,0 +1,107 @@
+/** Changes that the server has tried in a dry run, and that can then be applied as they were shown. */
+import { ApiError, create, json, patch, toApiError } from "../api/client";
+import { findByKind, refreshDiscovery } from "../api/discovery";
+import { apiPath, type Resource } from "../api/resources";
+import type { KubeObject } from "../api/types";
+import { editable, type Fields, mergePatch, parseObjects } from "./yaml";
+
+/** What would happen to one object. */
+export interface Change {
+  title: string;
+  /** Undefined if it does not exist yet. */
+  before?: Fields;
+  after: Fields;
+  /** Why the server could not try it. */
+  caveat?: string;
+  apply: () => Promise<{ resource: Resource; object: KubeObject }>;
+}
+
+const STRICT = { fieldValidation: "Strict" };
+const DRY_RUN = { ...STRICT, dryRun: "All" };
+/** How often a write is tried while only the object's status changes under it. */
+const ATTEMPTS_MAX = 5;
+
+/** What the user has changed between the texts `base` and `edited`, on top of the object as it is now. */
+export async function planEdit(resource: Resource, path: string, base: string, edited: string): Promise<Change[]> {
+  const [original = {}] = parseObjects(base);
+  const [object, ...others] = parseObjects(edited);
+  if (!object || others.length > 0) throw new Error("The text has to be exactly one object.");
+  const changes = mergePatch(editable(original), editable(object));
+  const before = editable(await json<Fields>(path));
+  const after = editable(await patch<Fields>(path, "merge", changes, DRY_RUN));
+  const apply = async () => {
+    for (let attempt = 1; ; attempt += 1) {
+      const live = await json<Fields & KubeObject>(path);
+      if (Object.keys(mergePatch(before, editable(live))).length > 0) {
+        throw new ApiError(409, "Somebody has changed the object since this review. Go back and review again.");
+      }
+      const metadata = { ...(changes.metadata as Fields), resourceVersion: live.metadata.resourceVersion };
+      try {
+        return { resource, object: await patch<KubeObject>(path, "merge", { ...changes, metadata }, STRICT) };
+      } catch (error) {
+        if (toApiError(error).code !== 409 || attempt === ATTEMPTS_MAX) throw error;
+      }
+    }
+  };
+  return [{ title: `${resource.kind} ${(original as Fields & KubeObject).metadata.name}`, before, after, apply }];
+}
+
+/** The objects of a manifest by server-side apply. Those that name no namespace go into `namespace`. */
+export async function planApply(text: string, namespace: string): Promise<Change[]> {
+  const objects = parseObjects(text).flatMap((object) =>
+    object.kind === "List" ? (object.items as Fields[]) : [object],
+  );
+  if (objects.length === 0) throw new Error("The text has no object.");
+  const resources = await refreshDiscovery();
+  const newNamespaces = new Set<string>();
+  const changes: Change[] = [];
+  for (const object of objects) {
+    const { apiVersion = "", kind, metadata } = object as Partial<KubeObject>;
+    const found = findByKind(resources, { apiVersion: String(apiVersion), kind });
+    const version = /(?:^|\/)(\w+)$/.exec(apiVersion)?.[1];
+    if (!found || !version)
+      throw new Error(
+        `This cluster has no kind "${kind ?? ""}" in "${apiVersion}". If a definition brings it, apply that first.`,
+      );
+    const target = metadata?.namespace ?? namespace;
+    const change = await planObject(
+      { ...found, version },
+      editable(object),
+      target,
+      found.namespaced && newNamespaces.has(target),
+    );
+    if (kind === "Namespace" && !change.before) newNamespaces.add(metadata?.name ?? "");
+    changes.push(change);
+  }
+  return changes;
+}
+
+async function planObject(
+  resource: Resource,
+  object: Fields,
+  namespace: string,
+  inNewNamespace: boolean,
+): Promise<Change> {
+  const { name, generateName } = (object as Partial<KubeObject>).metadata ?? {};
+  if (!name && !generateName) throw new Error(`A ${resource.kind} has no metadata.name.`);
+  const path = apiPath(resource, namespace, name && String(name));
+  const send = (query: typeof STRICT) =>
+    name
+      ? patch<Fields & KubeObject>(path, "apply", object, { ...query, force: true })
+      : create<Fields & KubeObject>(path, object, query);
+  const title = `${resource.kind} ${name ?? `${generateName}…`}${resource.namespaced ? ` in ${namespace}` : ""}`;
+  const apply = async () => ({ resource, object: await send(STRICT) });
+  if (inNewNamespace)
+    return { title, after: object, caveat: "The server can check this only once its namespace exists.", apply };
+  const after = editable(await send(DRY_RUN));
+  return { title, before: name ? await existing(path) : undefined, after, apply };
+}
+
+async function existing(path: string): Promise<Fields | undefined> {
+  try {
+    return editable(await json<Fields>(path));
+  } catch (error) {
+    if (toApiError(error).code === 404) return undefined;
+    throw error;
+  }
+}

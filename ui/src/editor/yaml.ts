@@ -1,0 +1,78 @@
+/** YAML as kubectl reads it, and objects as the editor shows and compares them. */
+import { type Document, parseAllDocuments, stringify, type Tags } from "yaml";
+
+/** A decoded mapping. */
+export type Fields = Record<string, unknown>;
+
+/** YAML 1.1, where `0644` is octal and `yes` is true; but times stay the strings that JSON has. */
+const DIALECT = {
+  version: "1.1",
+  customTags: (tags: Tags) =>
+    tags.filter((tag) => typeof tag === "string" || !(tag.tag.endsWith(":timestamp") || tag.format === "TIME")),
+} as const;
+
+const LEADING = ["apiVersion", "kind", "metadata"];
+const SERVER_METADATA = ["managedFields", "resourceVersion", "generation", "uid", "creationTimestamp"];
+
+/** The documents of a text, with their errors and positions. Empty ones are left out. */
+export function parseDocuments(text: string): Document.Parsed[] {
+  const documents: Document.Parsed[] = parseAllDocuments(text, { ...DIALECT, prettyErrors: false });
+  return documents.filter(({ contents, errors }) => errors.length > 0 || (contents && contents.toJSON() !== null));
+}
+
+/** The objects of a text. Throws at the first mistake, naming its line. */
+export function parseObjects(text: string): Fields[] {
+  return parseDocuments(text).map((document) => {
+    const [error] = document.errors;
+    if (error) throw new Error(`Line ${text.slice(0, error.pos[0]).split("\n").length}: ${error.message}`);
+    const object = document.toJS();
+    if (!isFields(object)) throw new Error("Each document has to be an object with apiVersion and kind.");
+    return object;
+  });
+}
+
+/** A value as YAML, without folded lines. */
+export function toYaml(value: unknown, options: { sorted?: boolean } = {}): string {
+  if (value === undefined) return "";
+  return stringify(value, {
+    version: "1.1",
+    customTags: DIALECT.customTags,
+    compat: "core",
+    lineWidth: 0,
+    aliasDuplicateObjects: false,
+    sortMapEntries: options.sorted,
+  });
+}
+
+/** An object in the order in which people write it, with its status last. */
+export function arranged(object: Fields): Fields {
+  const { status, ...rest } = object;
+  return { ...Object.fromEntries(LEADING.map((key) => [key, object[key]])), ...rest, status };
+}
+
+/** What a user can change of an object: all but its status and the metadata that the server keeps. */
+export function editable(object: Fields): Fields {
+  const { status: _, ...rest } = object;
+  if (!isFields(object.metadata)) return rest;
+  const kept = Object.entries(object.metadata).filter(([key]) => !SERVER_METADATA.includes(key));
+  return { ...rest, metadata: Object.fromEntries(kept) };
+}
+
+/** The JSON merge patch (RFC 7386) that turns `before` into `after`. */
+export function mergePatch(before: Fields, after: Fields): Fields {
+  const own = (fields: Fields, key: string) => (Object.hasOwn(fields, key) ? fields[key] : undefined);
+  const changes = [...new Set([...Object.keys(before), ...Object.keys(after)])].flatMap((key) => {
+    const [old, now] = [own(before, key), own(after, key)];
+    if (isFields(old) && isFields(now)) {
+      const nested = mergePatch(old, now);
+      return Object.keys(nested).length > 0 ? [[key, nested]] : [];
+    }
+    return JSON.stringify(old) === JSON.stringify(now) ? [] : [[key, now ?? null]];
+  });
+  return Object.fromEntries(changes);
+}
+
+/** Whether a value is a mapping. */
+export function isFields(value: unknown): value is Fields {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}

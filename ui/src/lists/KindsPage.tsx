@@ -1,0 +1,43 @@
+/** Every resource that the server has, by group. */
+import "./lists.css";
+import { SearchX } from "lucide-react";
+import { useEffect, useState } from "react";
+import { Link } from "wouter";
+import { refreshDiscovery, useDiscovery } from "../api/discovery";
+import { listRoute } from "../api/resources";
+import { Card, Empty, ErrorNotice, Loading, Page, SearchField } from "../components";
+import { pluralTitle } from "./columns";
+
+/** The route `/r`. */
+export function KindsPage() {
+  const { resources, loading, error } = useDiscovery();
+  const [filter, setFilter] = useState("");
+  useEffect(() => void refreshDiscovery(), []);
+  const shown = resources.filter(({ plural, group, shortNames }) =>
+    `${plural}.${group} ${shortNames.join(" ")}`.includes(filter.trim().toLowerCase()),
+  );
+  return (
+    <Page title="All kinds">
+      <ErrorNotice error={error} />
+      <div className="row">
+        <SearchField label="Filter kinds" value={filter} onChange={setFilter} />
+      </div>
+      {loading && <Loading />}
+      {filter && shown.length === 0 && <Empty icon={SearchX} title="Nothing matches the filter." />}
+      <div className="kinds">
+        {[...new Set(shown.map(({ group }) => group))].map((group) => (
+          <Card key={group} title={group || "Core"}>
+            {shown
+              .filter((resource) => resource.group === group)
+              .map((resource) => (
+                <Link key={resource.plural} href={listRoute(resource)}>
+                  <span className="truncate">{pluralTitle(resource)}</span>
+                  <code className="muted">{resource.shortNames[0]}</code>
+                </Link>
+              ))}
+          </Card>
+        ))}
+      </div>
+    </Page>
+  );
+}

@@ -1,0 +1,91 @@
+/** The objects of one resource. */
+import { Plus, SearchX } from "lucide-react";
+import { useDeferredValue, useMemo, useState } from "react";
+import { Link, useSearchParams } from "wouter";
+import { useCan } from "../api/access";
+import type { DiscoveredResource } from "../api/discovery";
+import { useTable } from "../api/hooks";
+import { listRoute, resourceId } from "../api/resources";
+import { Badge, Empty, ErrorNotice, Loading, Page, SearchField, Toggle } from "../components";
+import { useNamespace } from "../session/namespace";
+import { iconOf } from "../shell/navigation";
+import { filterRows, pluralTitle, shownColumns } from "./columns";
+import { ResourceTable } from "./ResourceTable";
+import { WithResource } from "./WithResource";
+
+/** The route `/r/:id`. */
+export function ListPage({ params }: { params: { id: string } }) {
+  return <WithResource id={params.id}>{(resource) => <List key={params.id} resource={resource} />}</WithResource>;
+}
+
+function List({ resource }: { resource: DiscoveredResource }) {
+  const chosen = useNamespace();
+  const namespace = resource.namespaced ? chosen : undefined;
+  const table = useTable(resource, { namespace });
+  const [parameters, setParameters] = useSearchParams();
+  const filter = parameters.get("q") ?? "";
+  const [wide, setWide] = useState(false);
+  const columns = useMemo(
+    () => shownColumns(table.columns, { wide, namespace: namespace === "" }),
+    [table.columns, wide, namespace],
+  );
+  const applied = useDeferredValue(filter);
+  const rows = useMemo(() => filterRows(table.items, applied), [table.items, applied]);
+  const mayCreate = useCan("create", resource, { namespace }) !== false && resource.verbs.includes("create");
+  const title = pluralTitle(resource);
+  const where = namespace === undefined ? "this cluster" : namespace || "all namespaces";
+  const total = table.items.length.toLocaleString("en");
+  return (
+    <Page
+      fill
+      title={title}
+      status={
+        table.items.length > 0 && <Badge>{applied ? `${rows.length.toLocaleString("en")} of ${total}` : total}</Badge>
+      }
+      actions={
+        mayCreate && (
+          <Link className="button plain" href={`/create?resource=${resourceId(resource)}`}>
+            <Plus />
+            Create
+          </Link>
+        )
+      }
+    >
+      <ErrorNotice error={table.error} action={`list ${title} in ${where}`} />
+      {table.items.length > 0 && (
+        <div className="row">
+          <SearchField
+            label="Filter by text or label=value"
+            value={filter}
+            onChange={(q) => setParameters(q ? { q } : {}, { replace: true })}
+          />
+          {table.columns.some(({ priority }) => priority > 0) && (
+            <Toggle isSelected={wide} onChange={setWide}>
+              All columns
+            </Toggle>
+          )}
+        </div>
+      )}
+      {rows.length > 0 && (
+        <div className="card list-card">
+          <ResourceTable resource={resource} columns={columns} rows={rows} />
+        </div>
+      )}
+      {rows.length === 0 && table.loading && <Loading />}
+      {rows.length === 0 && !table.loading && !table.error && (
+        <div className="card">
+          {table.items.length > 0 ? (
+            <Empty icon={SearchX} title="Nothing matches the filter." />
+          ) : (
+            <Empty
+              icon={iconOf(listRoute(resource))}
+              title={`No ${title} in ${namespace === "" ? "any namespace" : where}`}
+            >
+              They appear here as soon as they are made.
+            </Empty>
+          )}
+        </div>
+      )}
+    </Page>
+  );
+}

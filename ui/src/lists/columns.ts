@@ -1,0 +1,134 @@
+/** The server's Table as the console shows it: the columns, their widths, and the order and filter of rows. */
+import type { Resource } from "../api/resources";
+import type { Column, Row } from "../api/types";
+import type { Tone } from "../components";
+
+/** A column with the way to its values. */
+export interface ShownColumn {
+  name: string;
+  description?: string;
+  role: "name" | "time" | "state" | "text";
+  /** The cell's text; of a `time` column the moment in RFC 3339. Empty where the server has `<none>`. */
+  text: (row: Row) => string;
+}
+
+/** By which column rows are ordered. */
+export interface Order {
+  column: string;
+  descending: boolean;
+}
+
+const TIME_COLUMNS = ["Age", "Last Seen", "First Seen", "Last Schedule"];
+const STATE_COLUMNS = ["Status", "Phase", "State", "Ready"];
+const UNIT_SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600, d: 86400, y: 365 * 86400 };
+
+/** The columns to show: those of `kubectl get`, or with `wide` all. */
+export function shownColumns(
+  columns: readonly Column[],
+  options: { wide: boolean; namespace: boolean },
+): ShownColumn[] {
+  const isEvents = columns.some(({ name }) => name === "Last Seen");
+  const shown = columns.flatMap(({ name, type, description, priority }, index): ShownColumn[] => {
+    if (priority > 0 && !options.wide) return [];
+    const cell = (row: Row) => cellText(row.cells[index]);
+    if (name === "Age" || name === "Created At") {
+      return [{ name: "Age", role: "time", text: (row) => row.metadata.creationTimestamp ?? "" }];
+    }
+    if (type === "date" || TIME_COLUMNS.includes(name)) {
+      return [{ name, description, role: "time", text: (row) => moment(cell(row), row.receivedMs) }];
+    }
+    // Events have their name among the wide columns; their reason leads to them.
+    if (name === (isEvents ? "Reason" : "Name")) return [{ name, role: "name", text: cell }];
+    const isState = STATE_COLUMNS.includes(name) || (isEvents && name === "Type");
+    return [{ name, description, role: isState ? "state" : "text", text: cell }];
+  });
+  if (shown.length > 0 && !shown.some(({ role }) => role === "name")) {
+    shown.unshift({ name: "Name", role: "name", text: (row) => row.metadata.name });
+  }
+  if (shown.length > 0 && options.namespace) {
+    shown.splice(1, 0, { name: "Namespace", role: "text", text: (row) => row.metadata.namespace ?? "" });
+  }
+  return shown;
+}
+
+/** The rows that have every word of `filter`. A word `key=value` asks for that label. */
+export function filterRows(rows: readonly Row[], filter: string): readonly Row[] {
+  const words = filter.split(/[\s,]+/).filter(Boolean);
+  if (words.length === 0) return rows;
+  const tests = words.map((word) => {
+    const [key = "", value] = word.split("=");
+    const lower = word.toLowerCase();
+    return (row: Row) =>
+      (value !== undefined && row.metadata.labels?.[key] === value) || searchText(row).includes(lower);
+  });
+  return rows.filter((row) => tests.every((test) => test(row)));
+}
+
+/** Returns a function that orders rows by `column`. It keeps each row's key, since few rows change between calls. */
+export function sorter(column: ShownColumn, descending: boolean): (rows: readonly Row[]) => Row[] {
+  const keys = new WeakMap<Row, string>();
+  // The smallest age is the latest time.
+  const sign = descending === (column.role === "time") ? 1 : -1;
+  const keyOf = (row: Row) => {
+    let key = keys.get(row);
+    if (key === undefined) {
+      // A number is preceded by its length, so that 9 comes before 10.
+      const text = `${column.text(row)} ${row.metadata.name} ${row.metadata.namespace}`;
+      key = text.replace(/\d+/g, (digits) => String.fromCharCode(48 + digits.length) + digits);
+      keys.set(row, key);
+    }
+    return key;
+  };
+  return (rows) =>
+    rows
+      .map((row) => ({ row, key: keyOf(row) }))
+      .sort((a, b) => (a.key < b.key ? -sign : sign))
+      .map(({ row }) => row);
+}
+
+/** The colour of a state as the server words it. */
+export function stateTone(state: string): Tone {
+  const [, ready, desired] = /^(\d+)\/(\d+)$/.exec(state) ?? [];
+  if (desired) return desired === "0" ? "neutral" : Number(ready) >= Number(desired) ? "ok" : "warn";
+  if (/Err|BackOff|Fail|OOM|Invalid|NotReady|Lost|Evicted|Exceeded|ExitCode|Signal/.test(state)) return "bad";
+  if (/Pending|Creating|Init|Terminating|Unknown|Disabled|Gated|Warning|^False$/.test(state)) return "warn";
+  return /^(Running|Ready|Active|Bound|Available|True)$/.test(state) ? "ok" : "neutral";
+}
+
+/** The one state that says most about a row, if its kind has any. */
+export function stateOf(columns: readonly Column[], row: Row): string | undefined {
+  const index = STATE_COLUMNS.map((name) => columns.findIndex((column) => column.name === name)).find((at) => at >= 0);
+  if (index === undefined) return undefined;
+  const state = cellText(row.cells[index]);
+  // A ReplicaSet's "Ready" is a bare number, which is no state.
+  return /^\d*$/.test(state) ? undefined : state;
+}
+
+/** A resource's name in a heading: `NetworkPolicies` for the kind `NetworkPolicy`. */
+export function pluralTitle({ kind, plural }: Resource): string {
+  return [...plural].map((letter, index) => (kind[index]?.toLowerCase() === letter ? kind[index] : letter)).join("");
+}
+
+function cellText(cell: unknown): string {
+  if (cell === null || cell === undefined || cell === "<none>" || cell === "<unset>") return "";
+  return typeof cell === "object" ? JSON.stringify(cell) : String(cell);
+}
+
+/** The moment that an age such as `5m3s` stood for when it was received. */
+function moment(age: string, receivedMs: number): string {
+  if (!/^(\d+[smhdy])+/.test(age)) return Number.isNaN(Date.parse(age)) ? "" : age;
+  let seconds = 0;
+  for (const [, count, unit = "s"] of age.replace(/ .*/, "").matchAll(/(\d+)(\D)/g)) {
+    seconds += Number(count) * (UNIT_SECONDS[unit] ?? 0);
+  }
+  return new Date(receivedMs - seconds * 1000).toJSON() ?? "";
+}
+
+const searchTexts = new WeakMap<Row, string>();
+
+function searchText(row: Row): string {
+  const text =
+    searchTexts.get(row) ?? `${row.metadata.namespace ?? ""} ${row.cells.map(cellText).join(" ")}`.toLowerCase();
+  searchTexts.set(row, text);
+  return text;
+}

@@ -1,0 +1,91 @@
+/** The lines of a log, of which only those in sight are in the document. */
+import { useVirtualizer } from "@tanstack/react-virtual";
+import { type ReactNode, useCallback, useLayoutEffect, useRef } from "react";
+import type { LogLine, Source } from "./lines";
+
+interface LogLinesProps {
+  lines: readonly LogLine[];
+  /** Marked in each line; in lower case. */
+  search: string;
+  times: boolean;
+  /** Names a line's origin, where there are several. */
+  label?: (source: Source) => string;
+  /** The last line is kept in sight. Scrolling up ends that, and scrolling to the end resumes it. */
+  follow: boolean;
+  onFollow: (follow: boolean) => void;
+}
+
+const LINE_PX = 20;
+const COLORS = ["accent", "violet", "warn", "ok", "blue"];
+const CLOCK = new Intl.DateTimeFormat("en-GB", {
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
+  fractionalSecondDigits: 3,
+});
+
+/** The scrolling part of the view. */
+export function LogLines({ lines, search, times, label, follow, onFollow }: LogLinesProps) {
+  const scroller = useRef<HTMLDivElement>(null);
+  const lastTop = useRef(0);
+  const colors = useRef(new Map<string, string | undefined>()).current;
+  const virtualizer = useVirtualizer({
+    count: lines.length,
+    getScrollElement: () => scroller.current,
+    getItemKey: useCallback((index: number) => lines[index]?.id ?? -1, [lines]),
+    estimateSize: () => LINE_PX,
+    overscan: 20,
+    useFlushSync: false,
+  });
+  useLayoutEffect(() => {
+    if (follow && scroller.current) scroller.current.scrollTop = scroller.current.scrollHeight;
+  });
+  const onScroll = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }: React.UIEvent) => {
+    const atEnd = scrollHeight - scrollTop - clientHeight < LINE_PX;
+    if (atEnd ? scrollTop > lastTop.current : scrollTop < lastTop.current) onFollow(atEnd);
+    lastTop.current = scrollTop;
+  };
+  return (
+    <div
+      className="log mono"
+      ref={scroller}
+      role="log"
+      aria-label="Log"
+      aria-live="off"
+      tabIndex={0}
+      onScroll={onScroll}
+    >
+      <div style={{ height: virtualizer.getTotalSize() }}>
+        {virtualizer.getVirtualItems().map(({ index, key, start }) => {
+          const line = lines[index];
+          if (!line) return null;
+          const origin = label?.(line.source);
+          if (origin && !colors.has(origin)) colors.set(origin, COLORS[colors.size % COLORS.length]);
+          return (
+            <div
+              key={key}
+              className="log-line"
+              data-index={index}
+              ref={virtualizer.measureElement}
+              style={{ top: start }}
+            >
+              {times && line.time && <time dateTime={line.time}>{CLOCK.format(Date.parse(line.time) || 0)}</time>}
+              {origin && (
+                <span className="log-origin" title={line.source.pod} style={{ color: `var(--${colors.get(origin)})` }}>
+                  {origin}
+                </span>
+              )}
+              <span className="log-text">{marked(line.text, search)}</span>
+            </div>
+          );
+        })}
+      </div>
+    </div>
+  );
+}
+
+function marked(text: string, search: string): ReactNode {
+  if (!search) return text;
+  const pattern = new RegExp(`(${search.replace(/[^\w\s]/g, "\\$&")})`, "i");
+  return text.split(pattern).map((part, index) => (index % 2 === 1 ? <mark key={index}>{part}</mark> : part));
+}

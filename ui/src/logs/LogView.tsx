@@ -1,0 +1,110 @@
+/** The logs of some pods as one: followed, searched, of the current or the previous containers. */
+import "./logs.css";
+import type { Pod } from "kubernetes-types/core/v1";
+import { Download, ScrollText } from "lucide-react";
+import { useDeferredValue, useEffect, useMemo, useState } from "react";
+import type { Stored } from "../api/types";
+import { Button, Empty, ErrorNotice, Notice, SearchField, Select, Toggle } from "../components";
+import { podContainers } from "../objects/pod";
+import { useStore } from "../store";
+import { LogLines } from "./LogLines";
+import { type LogLine, type Source, sourcesOf } from "./lines";
+import { Tail } from "./tail";
+
+/** Containers that are followed at once; each takes a connection. */
+const SOURCES_MAX = 24;
+
+/** The view. `name` is that of the file which a download makes. */
+export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: string }) {
+  const [container, setContainer] = useState("");
+  const [previous, setPrevious] = useState(false);
+  const [times, setTimes] = useState(false);
+  const [typed, setTyped] = useState("");
+  // While not following, the lines stand still.
+  const [frozen, setFrozen] = useState<readonly LogLine[]>();
+  const containers = [...new Set(pods.flatMap((pod) => podContainers(pod).map(({ spec }) => spec.name)))];
+  const sources = sourcesOf(pods, previous).filter((source) => !container || source.container === container);
+  const { lines, error } = useTail(sources.slice(0, SOURCES_MAX), `${container} ${previous}`, () =>
+    setFrozen(undefined),
+  );
+  const search = useDeferredValue(typed).toLowerCase();
+  const all = frozen ?? lines;
+  const shown = useMemo(
+    () => (search ? all.filter(({ text }) => text.toLowerCase().includes(search)) : all),
+    [all, search],
+  );
+  const setFollow = (follow: boolean) => setFrozen(follow ? undefined : all);
+  const label = (source: Source) =>
+    [pods.length > 1 && source.pod, containers.length > 1 && !container && source.container].filter(Boolean).join(" ");
+  return (
+    <>
+      <div className="row">
+        <SearchField label="Search the log" value={typed} onChange={setTyped} />
+        {containers.length > 1 && (
+          <Select
+            label="Container"
+            value={container}
+            onChange={setContainer}
+            options={["", ...containers].map((id) => ({ id, label: id || "All containers" }))}
+          />
+        )}
+        <div className="row log-options">
+          <Toggle isSelected={!frozen} onChange={setFollow}>
+            Follow
+          </Toggle>
+          <Toggle isSelected={previous} onChange={setPrevious}>
+            Previous
+          </Toggle>
+          <Toggle isSelected={times} onChange={setTimes}>
+            Times
+          </Toggle>
+          <Button
+            icon={Download}
+            aria-label="Download these lines"
+            isDisabled={shown.length === 0}
+            onPress={() => download(name, shown)}
+          />
+        </div>
+      </div>
+      <ErrorNotice error={error} action="read these logs" />
+      {sources.length > SOURCES_MAX && (
+        <Notice tone="info">
+          These are the logs of {SOURCES_MAX} of {sources.length} containers.
+        </Notice>
+      )}
+      <div className="card log-card">
+        {shown.length > 0 ? (
+          <LogLines lines={shown} search={search} times={times} label={label} follow={!frozen} onFollow={setFollow} />
+        ) : (
+          <Empty icon={ScrollText} title={emptyTitle(all.length > 0, sources.length > 0, previous)} />
+        )}
+      </div>
+    </>
+  );
+}
+
+/** The lines of `sources`. They are collected anew when `selection` changes. */
+function useTail(sources: Source[], selection: string, onReset: () => void) {
+  const [current, setCurrent] = useState(() => ({ selection, tail: new Tail() }));
+  if (current.selection !== selection) {
+    setCurrent({ selection, tail: new Tail() });
+    onReset();
+  }
+  const { tail } = current;
+  useEffect(() => tail.follow(sources), [tail, sources]);
+  useEffect(() => () => tail.follow([]), [tail]);
+  return useStore(tail.store);
+}
+
+function emptyTitle(hasLines: boolean, hasSources: boolean, previous: boolean): string {
+  if (hasLines) return "No line matches the search.";
+  if (hasSources) return "Nothing has been written yet.";
+  return previous ? "No container has been restarted." : "No container has started.";
+}
+
+function download(name: string, lines: readonly LogLine[]): void {
+  const texts = lines.map(({ time, source, text }) => `${time} ${source.pod}/${source.container} ${text}\n`);
+  const href = URL.createObjectURL(new Blob(texts, { type: "text/plain" }));
+  Object.assign(document.createElement("a"), { href, download: `${name}.log` }).click();
+  URL.revokeObjectURL(href);
+}

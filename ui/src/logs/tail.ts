@@ -1,0 +1,97 @@
+/** Follows the logs of a changing set of containers into one bounded list of lines. */
+import { type ApiError, toApiError } from "../api/client";
+import { apiPath, PODS } from "../api/resources";
+import { streamLines } from "../api/socket";
+import { Store } from "../store";
+import { type LogLine, merge, parseLine, type Source } from "./lines";
+
+/** Lines, and characters in them, that are kept; older ones are dropped. */
+export const LINES_MAX = 20_000;
+const CHARS_MAX = 16 << 20;
+/** Lines of the past that are asked of each container. */
+const TAIL_LINES = 2000;
+const PUBLISH_MS = 100;
+const RETRY_MS = 2000;
+
+/** The lines so far, and the last failure of a stream that has not recovered. */
+export interface TailState {
+  lines: readonly LogLine[];
+  error?: ApiError;
+}
+
+/** The streams of one view. Lines of a container that is gone stay. */
+export class Tail {
+  readonly store = new Store<TailState>({ lines: [] });
+  private readonly streams = new Map<string, { source: Source; abort: AbortController; error?: ApiError }>();
+  private added: LogLine[] = [];
+  private nextId = 0;
+  private timer?: ReturnType<typeof setTimeout>;
+
+  /** Starts and ends streams until they are those of `sources`. */
+  follow(sources: Source[]): void {
+    for (const [key, { abort }] of this.streams) {
+      if (sources.some((source) => source.key === key)) continue;
+      abort.abort();
+      this.streams.delete(key);
+      this.publishSoon();
+    }
+    for (const source of sources) {
+      const stream = this.streams.get(source.key);
+      if (stream) stream.source = source;
+      else void this.run(source);
+    }
+  }
+
+  private async run(source: Source): Promise<void> {
+    const stream = { source, abort: new AbortController(), error: undefined as ApiError | undefined };
+    this.streams.set(source.key, stream);
+    const { signal } = stream.abort;
+    const { namespace, pod, container, previous } = source;
+    let last = "";
+    do {
+      // `sinceTime` counts whole seconds, so a resumed stream repeats some lines.
+      const seen = last;
+      const from = seen ? { sinceTime: `${seen.slice(0, 19)}Z` } : { tailLines: TAIL_LINES };
+      const onLine = (raw: string) => {
+        const { time = last, text } = parseLine(raw);
+        if (seen && time <= seen) return;
+        last = time;
+        if (this.added.push({ id: this.nextId++, time, text, source }) >= LINES_MAX) this.publish();
+        this.publishSoon();
+      };
+      const onOpen = () => {
+        stream.error = undefined;
+        this.publishSoon();
+      };
+      try {
+        const query = { container, previous, follow: !previous, timestamps: true, ...from };
+        await streamLines(`${apiPath(PODS, namespace, pod)}/log`, { query, signal, onOpen, onLine });
+      } catch (error) {
+        stream.error = toApiError(error);
+        this.publishSoon();
+        if (stream.error.code === 403) return;
+      }
+      await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    } while (stream.source.running && !signal.aborted);
+  }
+
+  private publishSoon(): void {
+    this.timer ??= setTimeout(() => this.publish(), PUBLISH_MS);
+  }
+
+  private publish(): void {
+    clearTimeout(this.timer);
+    this.timer = undefined;
+    const lines = merge(this.store.get().lines, this.added, LINES_MAX);
+    this.added = [];
+    let chars = 0;
+    const excess = lines.findLastIndex(({ text }) => {
+      chars += text.length;
+      return chars > CHARS_MAX;
+    });
+    this.store.set({
+      lines: lines.slice(excess + 1),
+      error: [...this.streams.values()].find(({ error }) => error)?.error,
+    });
+  }
+}

@@ -1,0 +1,101 @@
+/** The page of any object: its name and state, what can be done to it, and its tabs. */
+import "./objects.css";
+import { Ghost } from "lucide-react";
+import { Suspense } from "react";
+import { Link } from "wouter";
+import { Actions } from "../actions/Actions";
+import { json } from "../api/client";
+import type { DiscoveredResource } from "../api/discovery";
+import { nameSelector, useAsync, useObject, useTable } from "../api/hooks";
+import { apiPath, listRoute, objectRoute } from "../api/resources";
+import type { KubeObject } from "../api/types";
+import { Badge, Empty, ErrorNotice, Loading, Page } from "../components";
+import { pluralTitle, stateOf, stateTone } from "../lists/columns";
+import { WithResource } from "../lists/WithResource";
+import { type ObjectProps, TABS } from "./tabs";
+
+interface Address {
+  id: string;
+  namespace: string;
+  name: string;
+  tab?: string;
+}
+
+/** The route `/r/:id/:namespace/:name/:tab?`. */
+export default function ObjectPage({ params }: { params: Address }) {
+  const address = { ...params, name: decodeName(params.name) };
+  return <WithResource id={params.id}>{(resource) => <Loaded resource={resource} address={address} />}</WithResource>;
+}
+
+function Loaded({ resource, address }: { resource: DiscoveredResource; address: Address }) {
+  const { name } = address;
+  const namespace = resource.namespaced ? address.namespace : undefined;
+  const live = useObject(resource, namespace, name);
+  // Who may get an object, but not list it, sees it as it is now.
+  const path = live.error?.code === 403 ? apiPath(resource, namespace, name) : undefined;
+  const once = useAsync(path, (signal) => json<KubeObject>(path ?? "", { signal }));
+  const { object, loading, error } = path ? { ...once, object: once.value } : live;
+  const parent = (
+    <>
+      <Link href={listRoute(resource)}>{pluralTitle(resource)}</Link>
+      {namespace && ` in ${namespace}`}
+    </>
+  );
+  if (!object) {
+    return (
+      <Page title={name} parent={parent}>
+        <ErrorNotice error={error} action={`see this ${resource.kind}`} />
+        {loading && <Loading />}
+        {!loading && !error && (
+          <Empty icon={Ghost} title={`There is no such ${resource.kind}.`}>
+            It was deleted, or is not made yet. If one of this name appears, it is shown here.
+          </Empty>
+        )}
+      </Page>
+    );
+  }
+  const props = { resource, object };
+  const tabs = TABS.filter(({ applies }) => applies?.(props) ?? true);
+  const current = tabs.find(({ id }) => id === address.tab) ?? tabs[0];
+  return (
+    <Page
+      key={object.metadata.uid}
+      title={name}
+      parent={parent}
+      status={<State {...props} />}
+      actions={<Actions {...props} />}
+      fill={current?.fill}
+    >
+      <nav className="tabs" aria-label="Views of this object">
+        {tabs.map((tab) => (
+          <Link
+            key={tab.id}
+            href={objectRoute(resource, object.metadata, tab.id)}
+            aria-current={tab === current ? "page" : undefined}
+          >
+            {tab.label}
+          </Link>
+        ))}
+      </nav>
+      <Suspense fallback={<Loading />}>{current && <current.component {...props} />}</Suspense>
+    </Page>
+  );
+}
+
+function State({ resource, object: { metadata } }: ObjectProps) {
+  const { columns, items } = useTable(resource, {
+    namespace: metadata.namespace,
+    fieldSelector: nameSelector(metadata.name),
+  });
+  const state = metadata.deletionTimestamp ? "Terminating" : items[0] && stateOf(columns, items[0]);
+  return state && <Badge tone={stateTone(state)}>{/^\d+\/\d+$/.test(state) ? `${state} ready` : state}</Badge>;
+}
+
+/** The router leaves reserved characters encoded, such as the colons in names of roles. */
+function decodeName(name: string): string {
+  try {
+    return decodeURIComponent(name);
+  } catch {
+    return name;
+  }
+}

@@ -1,0 +1,162 @@
+/** The first tab of an object: the server's columns, its metadata, and the cards that fit its kind. */
+import type { Event } from "kubernetes-types/core/v1";
+import type { Condition } from "kubernetes-types/meta/v1";
+import { type ReactNode, useMemo } from "react";
+import { Link } from "wouter";
+import { nameSelector, type Selection, useTable } from "../api/hooks";
+import { listRoute, NODES, objectRoute, PODS } from "../api/resources";
+import { podsOf } from "../api/selectors";
+import { ObjectCharts } from "../charts/ObjectCharts";
+import { Age, Card, ErrorNotice, Facts, Notice, SimpleTable, Status, type Tone } from "../components";
+import { shownColumns } from "../lists/columns";
+import { Cell, ResourceTable } from "../lists/ResourceTable";
+import { Containers } from "./Containers";
+import { Data, LongText } from "./Data";
+import { ObjectLink } from "./ObjectLink";
+import { Ports } from "./Ports";
+import type { ObjectProps } from "./tabs";
+
+/** Conditions that are bad when they are true. */
+const ADVERSE = /Pressure|Unavailable|Fail|Degraded|Stalled|Conflicted|DisruptionTarget|Limited/;
+
+/** The summary of any object. */
+export function SummaryTab(props: ObjectProps) {
+  const { resource, object } = props;
+  const { deletionTimestamp, finalizers = [] } = object.metadata;
+  const pods = podsOf(resource, object);
+  return (
+    <>
+      {deletionTimestamp && finalizers.length > 0 && (
+        <Notice tone="warn" title="This object is being deleted.">
+          It waits for {finalizers.join(", ")}.
+        </Notice>
+      )}
+      <div className="summary">
+        <Details {...props} />
+        <Metadata {...props} />
+      </div>
+      <ObjectCharts {...props} />
+      {pods && <Pods selection={pods} />}
+      <Containers {...props} />
+      <Ports {...props} />
+      <Data {...props} />
+      <Conditions conditions={(object as { status?: { conditions?: unknown } }).status?.conditions} />
+    </>
+  );
+}
+
+function Details({ resource, object }: ObjectProps) {
+  const { namespace, name } = object.metadata;
+  const {
+    columns,
+    items: [row],
+  } = useTable(resource, { namespace, fieldSelector: nameSelector(name) });
+  const facts = shownColumns(columns, { wide: true, namespace: false }).flatMap((column): [string, ReactNode][] => {
+    const text = row && column.text(row);
+    if (!row || !text || ["Name", "Age"].includes(column.name)) return [];
+    const about = column.name === "Object" && (object as Partial<Event>).involvedObject;
+    if (about) return [[column.name, <ObjectLink key="" to={about} />]];
+    if (column.name === "Node")
+      return [
+        [
+          column.name,
+          <Link key="" href={objectRoute(NODES, { name: text })}>
+            {text}
+          </Link>,
+        ],
+      ];
+    return [[column.name, <Cell key="" column={column} row={row} />]];
+  });
+  return (
+    <Card title="Details">
+      <Facts facts={[...facts, ["Age", <Age key="" time={object.metadata.creationTimestamp} />]]} />
+    </Card>
+  );
+}
+
+function Metadata({ resource, object }: ObjectProps) {
+  const { labels = {}, annotations = {}, ownerReferences, namespace, uid } = object.metadata;
+  // What kubectl last applied repeats the whole object, a Secret's values included.
+  const notes = Object.entries(annotations).filter(([key]) => !key.endsWith("/last-applied-configuration"));
+  const owners = ownerReferences?.map((owner) => (
+    <div key={owner.uid}>
+      <ObjectLink to={{ ...owner, namespace }} />
+    </div>
+  ));
+  const chips = Object.entries(labels).map(([key, value]) => (
+    <Link key={key} className="label" href={`${listRoute(resource)}?q=${encodeURIComponent(`${key}=${value}`)}`}>
+      <span className="muted">{key}=</span>
+      {value}
+    </Link>
+  ));
+  const noted = notes.map(([key, value]) => (
+    <div key={key} className="annotation">
+      <div className="muted">{key}</div>
+      <LongText text={value} />
+    </div>
+  ));
+  return (
+    <Card title="Metadata">
+      <Facts
+        facts={[
+          ["Owned by", owners],
+          [
+            "Labels",
+            chips.length > 0 && (
+              <div key="" className="labels">
+                {chips}
+              </div>
+            ),
+          ],
+          ["Annotations", noted.length > 0 && noted],
+          ["UID", <code key="">{uid}</code>],
+        ]}
+      />
+    </Card>
+  );
+}
+
+function Pods({ selection }: { selection: Selection }) {
+  const table = useTable(PODS, selection);
+  const namespace = !selection.namespace;
+  const columns = useMemo(() => shownColumns(table.columns, { wide: false, namespace }), [table.columns, namespace]);
+  return (
+    <Card title="Pods" flush={table.items.length > 0}>
+      {table.items.length > 0 && <ResourceTable resource={PODS} columns={columns} rows={table.items} />}
+      {table.items.length === 0 && <ErrorNotice error={table.error} action="list these pods" />}
+      {table.items.length === 0 && !table.error && <p className="muted">{table.loading ? "…" : "There are none."}</p>}
+    </Card>
+  );
+}
+
+function Conditions({ conditions }: { conditions: unknown }) {
+  if (!Array.isArray(conditions)) return null;
+  // A custom resource may have anything here.
+  const wellFormed: Condition[] = conditions.filter((condition) => typeof condition?.type === "string");
+  if (wellFormed.length === 0) return null;
+  return (
+    <Card title="Conditions" flush>
+      <SimpleTable label="Conditions" head={["Type", "Status", "Reason", "Message", "Since"]}>
+        {wellFormed.map((condition) => (
+          <tr key={condition.type}>
+            <td>{condition.type}</td>
+            <td>
+              <Status tone={conditionTone(condition)}>{String(condition.status)}</Status>
+            </td>
+            <td>{String(condition.reason ?? "")}</td>
+            <td className="prose muted">{String(condition.message ?? "")}</td>
+            <td className="muted">
+              <Age time={condition.lastTransitionTime} />
+            </td>
+          </tr>
+        ))}
+      </SimpleTable>
+    </Card>
+  );
+}
+
+function conditionTone({ type, status, reason }: Condition): Tone {
+  if (reason === "PodCompleted") return "neutral";
+  if (status !== "True" && status !== "False") return "warn";
+  return (status === "True") === ADVERSE.test(type) ? "warn" : "ok";
+}

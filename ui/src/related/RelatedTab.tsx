@@ -1,0 +1,105 @@
+/** An object's owners and dependents as a graph. It is made of nested lists, which screen readers can walk. */
+import "./related.css";
+import { Network } from "lucide-react";
+import { useMemo, useState } from "react";
+import { Link } from "wouter";
+import { findByKind, useDiscovery } from "../api/discovery";
+import { useAsync, useWatches, watchSpec } from "../api/hooks";
+import { listRoute, objectRoute } from "../api/resources";
+import type { Row } from "../api/types";
+import { Button, Empty, ErrorNotice, Loading, Status } from "../components";
+import { stateOf, stateTone } from "../lists/columns";
+import type { ObjectProps } from "../objects/tabs";
+import { iconOf } from "../shell/navigation";
+import { type Branch, familyOf, flatten, type Member } from "./ownership";
+import { scan } from "./scan";
+
+/** Kinds that controllers make at any time, and that are followed even if none is related yet. */
+const VOLATILE = ["Pod", "ReplicaSet", "Job", "EndpointSlice", "ControllerRevision"];
+/** How many dependents of one owner are drawn at first, and how many more at each request. */
+const CHILDREN_STEP = 12;
+
+/** The graph. The kinds that are in it are followed. */
+export function RelatedTab({ resource, object: { metadata } }: ObjectProps) {
+  const { namespace, uid } = metadata;
+  const { value, error } = useAsync(uid, () => scan(namespace));
+  const self = useMemo(() => ({ kind: resource.kind, resource, metadata }), [resource, metadata]);
+  const followed = useMemo(() => {
+    const related = new Set(flatten(familyOf(self, value?.members ?? [])).map((member) => member.resource));
+    return value?.resources.filter((kind) => related.has(kind) || (namespace && VOLATILE.includes(kind.kind))) ?? [];
+  }, [self, value, namespace]);
+  const tables = useWatches<Row>(followed.map((kind) => watchSpec(kind, "table", { namespace })));
+  if (error) return <ErrorNotice error={error} />;
+  if (!value || tables.some(({ loading }) => loading)) return <Loading />;
+  const members = followed.flatMap((kind, index): Member[] => {
+    const { items = [], columns = [] } = tables[index] ?? {};
+    return items.map((row) => ({
+      kind: kind.kind,
+      resource: kind,
+      metadata: row.metadata,
+      state: stateOf(columns, row),
+    }));
+  });
+  const roots = familyOf(self, members);
+  return (
+    <>
+      {roots.some(({ children }) => children.length > 0) ? (
+        <section className="card graph" aria-label="Owners and dependents">
+          <Branches branches={roots} current={uid} />
+        </section>
+      ) : (
+        <div className="card">
+          <Empty icon={Network} title="It stands alone">
+            No object owns it, and it owns none.
+          </Empty>
+        </div>
+      )}
+      {value.incomplete && <p className="muted">Kinds that you may not list are left out.</p>}
+    </>
+  );
+}
+
+function Branches({ branches, current }: { branches: Branch[]; current: string }) {
+  const [shown, setShown] = useState(CHILDREN_STEP);
+  return (
+    <ul>
+      {branches.slice(0, shown).map(({ member, children }) => (
+        <li key={member.metadata.uid}>
+          <Vertex member={member} owned={children[0]?.member} isCurrent={member.metadata.uid === current} />
+          {children.length > 0 && <Branches branches={children} current={current} />}
+        </li>
+      ))}
+      {branches.length > shown && (
+        <li>
+          <Button onPress={() => setShown(shown + CHILDREN_STEP)}>{branches.length - shown} more</Button>
+        </li>
+      )}
+    </ul>
+  );
+}
+
+function Vertex({ member, owned, isCurrent }: { member: Member; owned?: Member; isCurrent: boolean }) {
+  const { kind, metadata, state } = member;
+  const { resources } = useDiscovery();
+  // An owner that was not listed, such as a pod's node, is known by the reference to it.
+  const reference = owned?.metadata.ownerReferences?.find(({ uid }) => uid === metadata.uid);
+  const resource = member.resource ?? findByKind(resources, reference ?? {});
+  const Icon = iconOf(resource ? listRoute(resource) : "");
+  const content = (
+    <>
+      <Icon />
+      <span className="vertex-kind">
+        {kind}
+        {state && <Status tone={stateTone(state)}>{state}</Status>}
+      </span>
+      <strong className="truncate">{metadata.name}</strong>
+    </>
+  );
+  if (!resource) return <div className="vertex">{content}</div>;
+  const route = objectRoute(resource, { namespace: owned?.metadata.namespace, ...metadata });
+  return (
+    <Link className="vertex" href={route} title={metadata.name} aria-current={isCurrent || undefined}>
+      {content}
+    </Link>
+  );
+}

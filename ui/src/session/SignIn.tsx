@@ -1,0 +1,55 @@
+/** The page for who is not signed in. */
+import "./sign-in.css";
+import { useState } from "react";
+import { json } from "../api/client";
+import { useAction, useAsync } from "../api/hooks";
+import { Button, ErrorNotice, TextField } from "../components";
+import logo from "../shell/logo.svg";
+import { useStore } from "../store";
+import { attempt, signInWithToken, startOidc } from "./session";
+
+/** Offers the ways to sign in that the server has. */
+export function SignIn() {
+  const { error } = useStore(attempt);
+  const [pasted, setPasted] = useState("");
+  const config = useAsync("config", (signal) => json<{ oidc: boolean }>("/ui/api/config", { signal })).value;
+  const oidc = useAction();
+  return (
+    <main className="sign-in">
+      <title>Sign in · Coracle</title>
+      <div className="card stack">
+        <img src={logo} alt="" width={40} height={40} />
+        <h1>Sign in to Coracle</h1>
+        <ErrorNotice error={oidc.error ?? error} />
+        {config?.oidc && (
+          <Button variant="primary" isPending={oidc.pending} onPress={() => oidc.run(startOidc)}>
+            Continue with OpenID Connect
+          </Button>
+        )}
+        <p className="muted">This command opens the console as the user of your kubeconfig:</p>
+        <pre>coracle ui</pre>
+        <div className="sign-in-or">or</div>
+        <form
+          className="stack"
+          onSubmit={(event) => {
+            event.preventDefault();
+            void signInWithToken(pasted);
+          }}
+        >
+          <TextField
+            label="Token"
+            type="password"
+            autoComplete="off"
+            isRequired
+            value={pasted}
+            onChange={setPasted}
+            description="It stays in this tab, until you close it."
+          />
+          <Button type="submit" variant={config?.oidc ? "plain" : "primary"}>
+            Sign in
+          </Button>
+        </form>
+      </div>
+    </main>
+  );
+}

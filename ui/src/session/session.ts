@@ -1,0 +1,106 @@
+/** Signing in and out: by the code of `coracle ui`, by a token, or by OpenID Connect with PKCE (RFC 7636). */
+import { can } from "../api/access";
+import { ApiError, base64url, json, request, toApiError } from "../api/client";
+import { apiPath, NAMESPACES, PODS } from "../api/resources";
+import type { KubeObject } from "../api/types";
+import { Store } from "../store";
+import { namespace } from "./namespace";
+import { token } from "./token";
+
+/** Whether a sign-in is under way, and why the last one failed. */
+export const attempt = new Store<{ pending: boolean; error?: ApiError }>({ pending: false });
+
+const CALLBACK = "/ui/oidc/callback";
+const FLOW_KEY = "coracle.oidc";
+/** How many namespaces are tried for a user who may not see all. */
+const CANDIDATES_MAX = 30;
+
+/** Finishes the sign-in that the address carries, if any. Its secret leaves the address and the history at once. */
+export function signInFromAddress(): void {
+  const code = new URLSearchParams(location.hash.slice(1)).get("code");
+  if (code) {
+    history.replaceState(null, "", location.pathname + location.search);
+    void signIn(() => exchange("/ui/api/session", { code }), "This address was used already, or is too old.");
+  } else if (location.pathname === CALLBACK) {
+    const answer = new URLSearchParams(location.search);
+    history.replaceState(null, "", "/ui/");
+    void signIn(() => finishOidc(answer), "The server does not accept what the identity provider issued.");
+  }
+}
+
+/** Signs in with a bearer token. */
+export function signInWithToken(pasted: string): Promise<void> {
+  return signIn(async () => {
+    const bearer = pasted.trim().replace(/^Bearer /, "");
+    if (!/^[!-~]+$/.test(bearer)) throw new ApiError(401, "");
+    return bearer;
+  }, "The server does not accept this token.");
+}
+
+/** Leaves for the identity provider. */
+export async function startOidc(): Promise<void> {
+  const random = () => base64url(crypto.getRandomValues(new Uint8Array(32)));
+  const flow = { state: random(), codeVerifier: random(), back: location.pathname + location.search };
+  const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(flow.codeVerifier));
+  const codeChallenge = base64url(new Uint8Array(digest));
+  const body = { redirectUri: location.origin + CALLBACK, state: flow.state, codeChallenge };
+  const { url } = await json<{ url: string }>("/ui/api/oidc/authorize", { method: "POST", body });
+  sessionStorage.setItem(FLOW_KEY, JSON.stringify(flow));
+  location.assign(url);
+}
+
+/** Forgets the token, and has the server end it if the console made it. */
+export function signOut(): void {
+  // The token is forgotten even if the server cannot be told.
+  request("/ui/api/session", { method: "DELETE" }).catch(() => {});
+  namespace.set("");
+  token.set("");
+}
+
+/** The name of the user who is signed in. */
+export async function userName(): Promise<string> {
+  const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
+  const path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+  const review = await json<{ status: { userInfo: { username: string } } }>(path, { method: "POST", body });
+  return review.status.userInfo.username;
+}
+
+async function signIn(obtain: () => Promise<string>, unauthorized: string): Promise<void> {
+  attempt.set({ pending: true });
+  try {
+    token.set(await obtain());
+    const [user, seesAll] = await Promise.all([userName(), can("list", PODS)]);
+    if (!seesAll && !namespace.get()) namespace.set(await guessNamespace(user));
+    attempt.set({ pending: false });
+  } catch (thrown) {
+    const error = toApiError(thrown);
+    attempt.set({ pending: false, error: error.code === 401 ? new ApiError(401, unauthorized) : error });
+  }
+}
+
+async function exchange(path: string, body: unknown): Promise<string> {
+  return (await json<{ token: string }>(path, { method: "POST", body, bearer: "" })).token;
+}
+
+async function finishOidc(answer: URLSearchParams): Promise<string> {
+  const flow = JSON.parse(sessionStorage.getItem(FLOW_KEY) ?? "null");
+  sessionStorage.removeItem(FLOW_KEY);
+  if (!flow || flow.state !== answer.get("state")) throw new Error("This sign-in was not started in this tab.");
+  const code = answer.get("code");
+  if (!code)
+    throw new Error(`The identity provider refused: ${answer.get("error_description") ?? answer.get("error")}`);
+  history.replaceState(null, "", flow.back);
+  const redirectUri = location.origin + CALLBACK;
+  return exchange("/ui/api/oidc/token", { redirectUri, code, codeVerifier: flow.codeVerifier });
+}
+
+/** The API cannot say where a user has rights, so the likely namespaces are tried. Empty if none fits. */
+async function guessNamespace(user: string): Promise<string> {
+  const candidates = [/^system:serviceaccount:([^:]+):/.exec(user)?.[1] ?? user, "default"];
+  if (await can("list", NAMESPACES)) {
+    const list = await json<{ items: KubeObject[] }>(apiPath(NAMESPACES), { query: { limit: CANDIDATES_MAX } });
+    candidates.push(...list.items.map(({ metadata }) => metadata.name));
+  }
+  const allowed = await Promise.all(candidates.map((candidate) => can("list", PODS, { namespace: candidate })));
+  return candidates.find((_, index) => allowed[index]) ?? "";
+}

@@ -1,0 +1,193 @@
+/** The command palette, and the choice of a namespace, which works the same way. */
+import { FilePlus, FolderOpen, LogOut, Search, Upload } from "lucide-react";
+import { useEffect, useState } from "react";
+import * as Aria from "react-aria-components";
+import { useLocation } from "wouter";
+import { listable, useCan } from "../api/access";
+import { refreshDiscovery, useDiscovery } from "../api/discovery";
+import { useAsync, useMetadata, useWatches, watchSpec } from "../api/hooks";
+import {
+  DEPLOYMENTS,
+  listRoute,
+  NAMESPACES,
+  NODES,
+  objectRoute,
+  PODS,
+  SERVICES,
+  STATEFUL_SETS,
+} from "../api/resources";
+import { pluralTitle } from "../lists/columns";
+import { namespace, useNamespace } from "../session/namespace";
+import { signOut } from "../session/session";
+import { useStore } from "../store";
+import { chooseModule } from "../wasm/DropTarget";
+import { type Command, rank, viewCommands } from "./commands";
+import { iconOf, NAVIGATION } from "./navigation";
+import { THEME_COMMANDS } from "./theme";
+
+/** More entries than these are found by typing on. */
+const SHOWN_MAX = 30;
+/** The kinds whose objects are found by name. */
+const SEARCHED = [DEPLOYMENTS, STATEFUL_SETS, SERVICES, NODES, PODS];
+
+/** Everything that can be done from here, found by typing. */
+export function Palette({ onClose }: { onClose: () => void }) {
+  const [, navigate] = useLocation();
+  const [query, setQuery] = useState("");
+  const { resources } = useDiscovery();
+  useEffect(() => void refreshDiscovery(), []);
+  const destinations = NAVIGATION.flatMap(({ entries }) => entries);
+  const kinds = resources.filter((resource) => !destinations.some(({ route }) => route === listRoute(resource)));
+  const commands: Command[] = [
+    ...useStore(viewCommands),
+    ...destinations.map(({ label, route, icon }) => {
+      const aliases = resources.find((resource) => listRoute(resource) === route)?.shortNames;
+      return { label, icon, aliases, run: () => navigate(route) };
+    }),
+    { label: "Deploy a module", icon: Upload, run: chooseModule },
+    { label: "Create from YAML", icon: FilePlus, run: () => navigate("/create") },
+    ...THEME_COMMANDS,
+    { label: "Sign out", icon: LogOut, run: signOut },
+    ...useNamespaceCommands(),
+    ...kinds.map((resource) => ({
+      label: pluralTitle(resource),
+      detail: resource.group,
+      icon: iconOf(listRoute(resource)),
+      aliases: resource.shortNames,
+      run: () => navigate(listRoute(resource)),
+    })),
+    ...useObjectCommands(),
+  ];
+  const shown = rank(commands, query, SHOWN_MAX);
+  return <Picker label="Search or run a command" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+}
+
+/** The namespaces. Who may not list them types a name. */
+export function NamespacePicker({ onClose }: { onClose: () => void }) {
+  const [query, setQuery] = useState("");
+  const shown = rank(useNamespaceCommands(), query, SHOWN_MAX);
+  const typed = query.trim();
+  if (/^[a-z0-9]([-a-z0-9]*[a-z0-9])?$/.test(typed) && !shown.some(({ label }) => label === typed)) {
+    shown.push({ label: `Use “${typed}”`, icon: FolderOpen, run: () => namespace.set(typed) });
+  }
+  return <Picker label="Name of a namespace" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+}
+
+function useNamespaceCommands(): Command[] {
+  const { items } = useMetadata(useCan("list", NAMESPACES) ? NAMESPACES : undefined);
+  return ["", ...items.map(({ metadata }) => metadata.name)].map((name) => ({
+    label: name || "All namespaces",
+    detail: name && "Switch to namespace",
+    icon: FolderOpen,
+    run: () => namespace.set(name),
+  }));
+}
+
+function useObjectCommands(): Command[] {
+  const [, navigate] = useLocation();
+  const chosen = useNamespace();
+  const resources = useAsync(chosen, () => listable(SEARCHED, chosen)).value ?? [];
+  const collections = useWatches(resources.map((resource) => watchSpec(resource, "metadata", { namespace: chosen })));
+  return resources.flatMap((resource, index) => {
+    const icon = iconOf(listRoute(resource));
+    return (collections[index]?.items ?? []).map(({ metadata }) => ({
+      label: metadata.name,
+      detail: metadata.namespace ? `${resource.kind} in ${metadata.namespace}` : resource.kind,
+      icon,
+      run: () => navigate(objectRoute(resource, metadata)),
+    }));
+  });
+}
+
+interface PickerProps {
+  label: string;
+  commands: Command[];
+  query: string;
+  onQuery: (query: string) => void;
+  onClose: () => void;
+}
+
+/** A combobox in a dialog. The first entry is active even if it arrives after the last key, so Enter always works. */
+function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
+  const [moved, setMoved] = useState(0);
+  const active = Math.min(moved, commands.length - 1);
+  const choose = (command: Command | undefined) => {
+    if (!command) return;
+    onClose();
+    command.run();
+  };
+  useEffect(() => void document.getElementById(`command-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
+  return (
+    <Aria.ModalOverlay className="scrim" isOpen isDismissable onOpenChange={onClose}>
+      <Aria.Modal className="modal palette">
+        <Aria.Dialog aria-label={label}>
+          <div className="palette-input">
+            <Search />
+            <Aria.Input
+              autoFocus
+              role="combobox"
+              aria-label={label}
+              aria-expanded={active >= 0}
+              aria-controls="commands"
+              aria-activedescendant={active >= 0 ? `command-${active}` : undefined}
+              placeholder={label}
+              spellCheck={false}
+              autoCapitalize="off"
+              value={query}
+              onChange={(event) => {
+                onQuery(event.target.value);
+                setMoved(0);
+              }}
+              onKeyDown={(event) => {
+                const step = { ArrowDown: 1, ArrowUp: commands.length - 1 }[event.key];
+                if (step && active >= 0) setMoved((active + step) % commands.length);
+                if (event.key === "Enter") choose(commands[active]);
+                if (step || event.key === "Enter") event.preventDefault();
+              }}
+            />
+            <kbd>Esc</kbd>
+          </div>
+          <Options commands={commands} active={active} onPoint={setMoved} onChoose={choose} />
+        </Aria.Dialog>
+      </Aria.Modal>
+    </Aria.ModalOverlay>
+  );
+}
+
+interface OptionsProps {
+  commands: Command[];
+  active: number;
+  onPoint: (index: number) => void;
+  onChoose: (command: Command) => void;
+}
+
+function Options({ commands, active, onPoint, onChoose }: OptionsProps) {
+  if (commands.length === 0)
+    return (
+      <p id="commands" className="empty muted" role="status">
+        Nothing matches.
+      </p>
+    );
+  return (
+    <div id="commands" className="options" role="listbox" aria-label="Matches">
+      {commands.map((command, index) => (
+        // biome-ignore lint/a11y/useKeyWithClickEvents: the input keeps the focus and handles the keys
+        <div
+          key={`${command.label} ${command.detail}`}
+          id={`command-${index}`}
+          className="option"
+          role="option"
+          tabIndex={-1}
+          aria-selected={index === active}
+          data-focused={index === active || undefined}
+          onPointerMove={() => onPoint(index)}
+          onClick={() => onChoose(command)}
+        >
+          {command.icon && <command.icon />}
+          <span className="truncate">{command.label}</span>
+          <span className="palette-detail truncate">{command.detail}</span>
+        </div>
+      ))}
+    </div>
+  );
+}

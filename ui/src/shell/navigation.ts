@@ -1,0 +1,73 @@
+/** The entries of the sidebar. The palette offers them too. */
+import {
+  Activity,
+  Box,
+  CalendarClock,
+  Copy,
+  Database,
+  FileCog,
+  FolderOpen,
+  Globe,
+  HardDrive,
+  KeyRound,
+  Layers,
+  LayoutDashboard,
+  ListChecks,
+  type LucideIcon,
+  Network,
+  ScrollText,
+  Server,
+  Shapes,
+} from "lucide-react";
+
+/** A place to go. */
+export interface Destination {
+  label: string;
+  route: string;
+  icon: LucideIcon;
+}
+
+/** Destinations under their headings. */
+export const NAVIGATION: { heading?: string; entries: Destination[] }[] = [
+  {
+    entries: [
+      { label: "Applications", route: "/", icon: LayoutDashboard },
+      { label: "Logs", route: "/logs", icon: ScrollText },
+      { label: "Events", route: "/r/events", icon: Activity },
+    ],
+  },
+  {
+    heading: "Workloads",
+    entries: [
+      { label: "Pods", route: "/r/pods", icon: Box },
+      { label: "Deployments", route: "/r/deployments.apps", icon: Layers },
+      { label: "StatefulSets", route: "/r/statefulsets.apps", icon: Database },
+      { label: "DaemonSets", route: "/r/daemonsets.apps", icon: Copy },
+      { label: "Jobs", route: "/r/jobs.batch", icon: ListChecks },
+      { label: "CronJobs", route: "/r/cronjobs.batch", icon: CalendarClock },
+    ],
+  },
+  {
+    heading: "Network and data",
+    entries: [
+      { label: "Services", route: "/r/services", icon: Network },
+      { label: "Ingresses", route: "/r/ingresses.networking.k8s.io", icon: Globe },
+      { label: "ConfigMaps", route: "/r/configmaps", icon: FileCog },
+      { label: "Secrets", route: "/r/secrets", icon: KeyRound },
+      { label: "Volume claims", route: "/r/persistentvolumeclaims", icon: HardDrive },
+    ],
+  },
+  {
+    heading: "Cluster",
+    entries: [
+      { label: "Nodes", route: "/r/nodes", icon: Server },
+      { label: "Namespaces", route: "/r/namespaces", icon: FolderOpen },
+      { label: "All kinds", route: "/r", icon: Shapes },
+    ],
+  },
+];
+
+/** The icon of the list at `route`. */
+export function iconOf(route: string): LucideIcon {
+  return NAVIGATION.flatMap(({ entries }) => entries).find((entry) => entry.route === route)?.icon ?? Shapes;
+}
