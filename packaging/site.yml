@@ -36,6 +36,7 @@ nav:
       - Languages: languages.md
       - What a program finds: guests.md
       - Images: images.md
+      - The console: console.md
       - With curl alone: rest.md
       - Scale to zero: scale-to-zero.md
   - Traffic:

@@ -25,6 +25,7 @@ class Release:
     binaries: tuple[Binary, ...]
     completions: dict[str, Path]
     man_pages: Files
+    console_licenses: str
     download_url: str
     maintainer: str
     epoch: int
@@ -44,9 +45,10 @@ class Release:
             raise ReleaseError(f"{arguments.share}/man has no coracle.1; `coracle man DIR` writes it")
         epoch = os.environ.get("SOURCE_DATE_EPOCH") or run("git", "log", "-1", "--format=%ct", cwd=ROOT)
         completions = {shell: _completion(arguments.share / "completions", shell) for shell in ("bash", "zsh", "fish")}
+        console = (arguments.share / "console-licenses.txt").read_text("utf-8")
         (work / "out").mkdir()
         url, maintainer = arguments.download_url.rstrip("/"), arguments.maintainer
-        return cls(arguments.version, binaries, completions, man_pages, url, maintainer, int(epoch), work)
+        return cls(arguments.version, binaries, completions, man_pages, console, url, maintainer, int(epoch), work)
 
     @property
     def out(self) -> Path:

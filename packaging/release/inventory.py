@@ -1,7 +1,7 @@
 """What is in a program, by `cargo metadata`: a CycloneDX SBOM, and the licence texts of other people's crates.
 
 The samples count, since their modules are embedded. Cargo unifies features across a workspace, so the list may name a
-crate that only tests switch on; it leaves none out.
+crate that only tests switch on; it leaves none out. What the console bundles is read from the licences that Vite lists.
 """
 
 import json
@@ -26,6 +26,7 @@ from .inputs import Release
 from .support import ReleaseError, run
 
 LICENSE_NAME = re.compile(r"(un)?licen[cs]e|copying|copyright|notice", re.IGNORECASE)
+BUNDLED = re.compile(r"^## (\S+) - (\S+) \((.+)\)$", re.MULTILINE)
 SOURCE_SUFFIXES = (".rs", ".py", ".sh", ".toml", ".json", ".yml", ".yaml")
 
 PREFACE = """\
@@ -50,6 +51,7 @@ class Crate:
 
 
 def build(release: Release, kept_metadata: list[Path] | None) -> None:
+    console = release.console_licenses
     for binary in release.binaries:
         if kept_metadata:
             workspaces = [json.loads(file.read_text()) for file in kept_metadata]
@@ -61,8 +63,9 @@ def build(release: Release, kept_metadata: list[Path] | None) -> None:
             _collect(workspace, crates)
         crates = dict(sorted(crates.items()))
         notices = release.notices(binary)
-        notices["sbom.cdx.json"].write_text(_sbom(release, binary, crates), encoding="utf-8")
-        notices["THIRD-PARTY-LICENSES.txt"].write_text(_licenses(crates), encoding="utf-8")
+        notices["sbom.cdx.json"].write_text(_sbom(release, binary, crates, console), encoding="utf-8")
+        licenses = f"{_licenses(crates)}\n{'=' * 80}\nThe web console\n{'-' * 80}\n{console}"
+        notices["THIRD-PARTY-LICENSES.txt"].write_text(licenses, encoding="utf-8")
 
 
 def _cargo_metadata(workspace: Path, *triples: str) -> dict:
@@ -89,7 +92,7 @@ def _collect(workspace: dict, crates: dict[str, Crate]) -> None:
         seen |= normal
 
 
-def _sbom(release: Release, binary: Binary, crates: dict[str, Crate]) -> str:
+def _sbom(release: Release, binary: Binary, crates: dict[str, Crate], console: str) -> str:
     components = {
         key: Component(
             bom_ref=key,
@@ -102,14 +105,24 @@ def _sbom(release: Release, binary: Binary, crates: dict[str, Crate]) -> str:
         )
         for key, crate in crates.items()
     }
+    bundled = [
+        Component(
+            bom_ref=f"npm:{name}@{version}",
+            name=name,
+            version=version,
+            purl=PackageURL.from_string(f"pkg:npm/{name.replace('@', '%40')}@{version}"),
+            licenses=[LicenseExpression(expression)],
+        )
+        for name, version, expression in BUNDLED.findall(console)
+    ]
     stem = release.stem(binary)
     program = Component(bom_ref=stem, name="coracle", version=release.version, type=ComponentType.APPLICATION)
     bom = Bom(
         serial_number=uuid.uuid5(uuid.NAMESPACE_OID, f"{stem} {release.epoch}"),
         metadata=BomMetaData(component=program, timestamp=release.date),
-        components=components.values(),
+        components=[*components.values(), *bundled],
     )
-    bom.register_dependency(program, [components[key] for key, crate in crates.items() if crate.is_root])
+    bom.register_dependency(program, [components[key] for key, crate in crates.items() if crate.is_root] + bundled)
     for key, crate in crates.items():
         bom.register_dependency(components[key], [components[name] for name in crate.dependencies])
     return JsonV1Dot5(bom).output_as_string(indent=1) + "\n"

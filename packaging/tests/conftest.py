@@ -43,6 +43,7 @@ def inputs(tmp_path_factory):
     (folder / "share/completions").mkdir(parents=True)
     for shell in ("bash", "zsh", "fish"):
         (folder / f"share/completions/coracle.{shell}").write_text(run(CORACLE, "completion", shell))
+    (folder / "share/console-licenses.txt").write_text("## @ui/list - 2.0.0 (MIT)\n\nCopyright list\n")
     (folder / "share/man").mkdir()
     run(CORACLE, "man", folder / "share/man")
     run("minisign", "-G", "-W", "-p", "key.pub", "-s", "key", cwd=folder)

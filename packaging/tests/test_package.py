@@ -72,10 +72,11 @@ def test_the_inventory_has_what_is_needed_at_run_time(out):
     text = (out / f"coracle-{VERSION}-{GNU}.cdx.json").read_text()
     assert JsonStrictValidator(SchemaVersion.V1_5).validate_str(text) is None
     purls = {component["name"]: component.get("purl") for component in json.loads(text)["components"]}
+    assert purls.pop("@ui/list") == "pkg:npm/%40ui/list@2.0.0"
     assert purls == {"coracle": None, "direct": "pkg:cargo/direct@1.0.0", "indirect": "pkg:cargo/indirect@1.0.0"}
     licenses = (out / f"coracle-{VERSION}-{GNU}.licenses.txt").read_text()
     assert "indirect@1.0.0: MIT OR Apache-2.0" in licenses and "Copyright indirect" in licenses
-    assert "tester" not in licenses
+    assert "Copyright list" in licenses and "tester" not in licenses
 
 
 def test_the_image_is_read_as_oci_and_as_dockers_archive(out):

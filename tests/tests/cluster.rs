@@ -102,6 +102,13 @@ impl Builder {
         self
     }
 
+    /// Configures the console, as the flags of `coracle up` do.
+    #[must_use]
+    pub fn console(mut self, console: coracle::cli::ConsoleArgs) -> Self {
+        self.config.console = console;
+        self
+    }
+
     /// Keeps state in `dir`, durably, instead of in a temporary directory and memory.
     #[must_use]
     pub fn data_dir(mut self, dir: &Path) -> Self {

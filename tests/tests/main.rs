@@ -7,6 +7,7 @@ mod certificates;
 mod clock;
 mod cluster;
 mod conformance;
+mod console;
 mod controllers;
 mod conversations;
 mod exec;

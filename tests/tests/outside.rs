@@ -14,7 +14,8 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Serves JSON until the test ends; answers the port. `answer` gets a request and the JSON in it.
+/// Serves JSON until the test ends; answers the port. `answer` gets a request and the JSON in it;
+/// another body is a string.
 pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Value) -> Result<u16> {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -26,7 +27,8 @@ pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Valu
                 let service = service_fn(async |request: Request<Incoming>| {
                     let (parts, body) = request.into_parts();
                     let body = body.collect().await?.to_bytes();
-                    let answer = answer(&parts, &serde_json::from_slice(&body).unwrap_or_default());
+                    let text = |_| Value::from(String::from_utf8_lossy(&body));
+                    let answer = answer(&parts, &serde_json::from_slice(&body).unwrap_or_else(text));
                     Ok::<_, hyper::Error>(Response::new(answer.to_string()))
                 });
                 // Who shows no certificate, or hangs up, gets nothing.

@@ -6,6 +6,7 @@ mod layers;
 mod modules;
 mod release;
 mod tidy;
+mod ui;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,12 +27,14 @@ struct Cli {
 enum Task {
     /// Checks everything that CI checks.
     Verify {
-        /// Leave the tests out: formatting, lints, module docs, dependency directions and circles only.
+        /// Leave the tests and the console out: formatting, lints, module docs, dependency directions and circles only.
         #[arg(long)]
         no_tests: bool,
     },
     /// Mends what can be mended by a program: formatting and machine-applicable lints.
     Fix,
+    /// Builds the web console with npm; the next build of the program embeds it.
+    Ui,
     /// Builds the program that ships, optimised for its work under load. Takes two builds.
     Dist,
     /// Makes the files of a release: tarballs, packages for Debian, Python and npm, an image.
@@ -45,7 +48,8 @@ fn main() -> Result<()> {
     match Cli::parse().task {
         Task::Verify { no_tests } => verify(&root, no_tests),
         Task::Fix => fix(&root),
-        Task::Dist => dist::build(&root),
+        Task::Ui => ui::build(&root),
+        Task::Dist => ui::build(&root).and_then(|()| dist::build(&root)),
         Task::Release(release) => release.run(&root),
         Task::Map => {
             print!("{}", layers::map(&root)?);
@@ -59,6 +63,13 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     tidy::check(root)?;
     layers::check(root)?;
     modules::check(root)?;
+    // Before anything is compiled, so that the tests meet it in the program.
+    if !no_tests && installed("npm") {
+        ui::build(root)?;
+        ui::check(root)?;
+    } else if !no_tests {
+        println!("npm is not installed: the console was neither built nor checked");
+    }
     cargo(root, &["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     if !no_tests {
         test(root)?;

@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 
 use crate::compiler::Compiler;
-use crate::dist;
 use crate::layers::metadata;
+use crate::{dist, ui};
 
 /// `cargo xtask release`.
 #[derive(Args)]
@@ -42,13 +42,16 @@ impl Release {
         let native = all.find(|triple| processor(triple) == processor(&compiler.host)).cloned();
         let native =
             native.context("one of the programs must run here: it writes completions and man pages")?;
+        ui::build(root)?;
         binaries.extend(dist::build_portable(root, &compiler, &targets)?);
+        binaries.iter().try_for_each(|(_, program)| check_console(root, program))?;
 
         let target_dir = metadata(root)?.target_directory;
         let share = target_dir.join("release-share");
         for (_, program) in binaries.iter().filter(|(triple, _)| *triple == native) {
             write_share(program, &share)?;
         }
+        fs::copy(root.join(ui::DIST).join("licenses.txt"), share.join("console-licenses.txt"))?;
         let mut package = Command::new(root.join("packaging/package.py"));
         package.args(["--version", version, "--share"]).arg(share);
         package.arg("--out").arg(out.unwrap_or_else(|| target_dir.join(format!("release-{version}"))));
@@ -61,6 +64,17 @@ impl Release {
         );
         Ok(())
     }
+}
+
+/// A program must have the console whose licences go with it. The page names the other files by their hashes.
+fn check_console(root: &Path, program: &Path) -> Result<()> {
+    let page = fs::read_to_string(root.join(ui::DIST).join("index.html"))?;
+    ensure!(
+        String::from_utf8_lossy(&fs::read(program)?).contains(&page),
+        "{} lacks this checkout's console: run `cargo xtask ui` before building it",
+        program.display()
+    );
+    Ok(())
 }
 
 fn write_share(program: &Path, share: &Path) -> Result<()> {

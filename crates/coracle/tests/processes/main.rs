@@ -3,6 +3,7 @@
 
 mod agents;
 mod compiling;
+mod console;
 mod controls;
 mod diagnosis;
 mod envtest;

@@ -1,0 +1,85 @@
+//! The console of the program as it was built: `coracle ui`, the embedded files, and the tests in a browser.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+
+use coracle_testkit::{skip, tool};
+
+use crate::{coracle, failure, output, start_master, started};
+
+/// The whole answer to a request in plain HTTP, at the server of an address that `coracle ui` printed.
+fn ask(url: &str, request_line: &str, body: &str) -> String {
+    let address = url.strip_prefix("http://").unwrap().split('/').next().unwrap();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let head = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{request_line} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    let mut answer = Vec::new();
+    // A refusal may be a reset.
+    let _ = stream.read_to_end(&mut answer);
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+fn signs_in(url: &str) -> bool {
+    let code = url.split_once("/ui/#code=").unwrap().1;
+    ask(url, "POST /ui/api/session", &format!(r#"{{"code": "{code}"}}"#)).contains("\"token\"")
+}
+
+#[test]
+fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
+    let data = tempfile::tempdir().unwrap();
+    let (_master, server) = start_master(data.path());
+    let local = output(data.path(), &["ui", "--no-open"]);
+    assert!(local.starts_with(&server.replace("https:", "http:")), "{local}");
+    assert!(signs_in(&local) && !signs_in(&local));
+    assert!(
+        output(data.path(), &["ui", "--no-open", "--direct"]).starts_with(&format!("{server}/ui/#code="))
+    );
+
+    let (_forwarder, forwarded) = started(coracle(data.path(), &["ui", "--no-open", "--port", "0"]), "");
+    assert_ne!(forwarded.split('#').next(), local.split('#').next());
+    assert!(signs_in(&forwarded));
+    let secrets = ask(&forwarded, "GET /api/v1/secrets", "");
+    assert!(secrets.contains("system:anonymous") && secrets.starts_with("HTTP/1.1 403"), "{secrets}");
+
+    let page = ask(&local, "GET /ui/", "");
+    if Path::new(env!("CORACLE_ROOT")).join("crates/coracle/console/index.html").exists() {
+        let script = page.split('"').find(|text| text.starts_with("/ui/assets/") && text.ends_with(".js"));
+        assert!(ask(&local, &format!("GET {}", script.unwrap()), "").starts_with("HTTP/1.1 200"));
+    } else {
+        assert!(page.contains("cargo xtask ui"), "{page}");
+    }
+}
+
+#[test]
+fn without_a_console_there_is_no_plain_http() {
+    let data = tempfile::tempdir().unwrap();
+    let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
+    let _master = started(server, "kubeconfig: ");
+    assert!(failure(data.path(), &["ui", "--no-open"]).contains("no console"));
+    let url = crate::url_of(data.path()).replace("https:", "http:");
+    assert!(!ask(&url, "GET /ui/api/config", "").starts_with("HTTP"));
+}
+
+#[test]
+fn the_tests_in_a_browser() {
+    let ui = Path::new(env!("CORACLE_ROOT")).join("ui");
+    let playwright = ui.join("node_modules/@playwright/test/cli.js");
+    let (Some(node), Some(_)) = (tool("node"), tool("chromium")) else { return };
+    if !playwright.exists() || !ui.join("dist/index.html").exists() {
+        return skip("console", "`cargo xtask ui` has not built it");
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let ran = Command::new(node)
+        .arg(playwright)
+        .arg("test")
+        .current_dir(ui)
+        .env("CORACLE_BIN", env!("CARGO_BIN_EXE_coracle"))
+        .envs(["HOME", "TMPDIR"].map(|name| (name, scratch.path())))
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
+    assert!(ran.status.success(), "{printed}");
+    println!("{printed}");
+}

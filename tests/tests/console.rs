@@ -1,0 +1,365 @@
+//! The server's side of the console, asked as a browser on loopback asks it.
+
+use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_testkit::eventually;
+use http::request::{Builder, Parts};
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+
+use crate::cluster::Cluster;
+use crate::outside;
+
+const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
+const WHO: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+
+/// `ann` may edit the namespace `team`, and nothing else.
+const TEAM: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: team}}
+---
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: ann, namespace: team}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: ann, namespace: team}
+rules: [{apiGroups: ['*'], resources: ['*'], verbs: ['*']}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: ann, namespace: team}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ann}
+subjects: [{kind: ServiceAccount, name: ann, namespace: team}]
+";
+
+/// A tab: the master that it is at, and the token that it holds.
+#[derive(Clone)]
+struct Browser {
+    address: String,
+    token: String,
+}
+
+impl Browser {
+    fn at(cluster: &Cluster, master: usize, token: &str) -> Self {
+        Self { address: cluster.url_of(master).replace("https://", ""), token: token.to_owned() }
+    }
+
+    /// Signed in as the administrator of the kubeconfig, who has a certificate.
+    async fn admin(cluster: &Cluster, master: usize) -> Result<Self> {
+        let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
+        let code: Value = client.request(Request::post("/ui/api/codes").body(Vec::new())?).await?;
+        Self::at(cluster, master, "").redeem(&code).await
+    }
+
+    async fn ann(cluster: &Cluster) -> Result<Self> {
+        cluster.apply(TEAM).await?;
+        let request = Request::post("/api/v1/namespaces/team/serviceaccounts/ann/token");
+        let request = request.header("content-type", "application/json").body(b"{\"spec\": {}}".to_vec())?;
+        let answer: Value = cluster.client().request(request).await?;
+        let ann = Self::at(cluster, 0, answer["status"]["token"].as_str().context("no token")?);
+        eventually("the role to hold", || ann.ok(Request::get("/api/v1/namespaces/team/pods"), json!(null)))
+            .await?;
+        Ok(ann)
+    }
+
+    async fn redeem(&self, code: &Value) -> Result<Self> {
+        let answer = self.ok(Request::post("/ui/api/session"), code.clone()).await?;
+        Ok(Self { token: answer["token"].as_str().context("no token")?.to_owned(), ..self.clone() })
+    }
+
+    async fn send(&self, mut request: Builder, body: impl Into<Bytes>) -> Result<Response<Incoming>> {
+        let stream = TokioIo::new(TcpStream::connect(&self.address).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        tokio::spawn(connection.with_upgrades());
+        let headers = request.headers_mut().context("no request")?;
+        headers.entry("host").or_insert(self.address.parse()?);
+        headers.insert("content-type", "application/json".parse()?);
+        if !self.token.is_empty() {
+            headers.insert("authorization", format!("Bearer {}", self.token).parse()?);
+        }
+        Ok(sender.send_request(request.body(Full::new(body.into()))?).await?)
+    }
+
+    async fn status(&self, request: Builder, body: Value) -> Result<u16> {
+        Ok(self.send(request, body.to_string()).await?.status().as_u16())
+    }
+
+    async fn ok(&self, request: Builder, body: Value) -> Result<Value> {
+        json_of(self.send(request, if body.is_null() { String::new() } else { body.to_string() }).await?)
+            .await
+    }
+
+    async fn name(&self) -> Result<Value> {
+        Ok(self.ok(Request::post(WHO), json!({})).await?["status"]["userInfo"]["username"].take())
+    }
+
+    /// The lines of the history up to the first of which `is_last` holds.
+    async fn history(&self, query: &str, is_last: impl Fn(&Value) -> bool) -> Result<Vec<Value>> {
+        let mut body = self.send(Request::get(format!("/ui/api/history?{query}")), "").await?.into_body();
+        let mut text = String::new();
+        loop {
+            let frame = tokio::time::timeout(std::time::Duration::from_secs(60), body.frame()).await?;
+            let frame = frame.with_context(|| format!("the stream ends after {text}"))??;
+            text += std::str::from_utf8(frame.data_ref().context("trailers")?)?;
+            let lines: Vec<Value> = text.lines().map_while(|line| serde_json::from_str(line).ok()).collect();
+            if lines.iter().any(&is_last) {
+                return Ok(lines);
+            }
+        }
+    }
+}
+
+async fn text_of(response: Response<Incoming>) -> Result<String> {
+    let status = response.status();
+    let text = String::from_utf8(response.into_body().collect().await?.to_bytes().into())?;
+    ensure!(status.is_success(), "{status}: {text}");
+    Ok(text)
+}
+
+async fn json_of(response: Response<Incoming>) -> Result<Value> {
+    Ok(serde_json::from_str(&text_of(response).await?)?)
+}
+
+/// A pod `web` behind the host `<namespace>.example`.
+async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
+    let metadata = format!("metadata: {{name: web, namespace: {namespace}, labels: {{app: web}}}}");
+    let backend = "{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 8080}}}}";
+    let manifest = format!(
+        "{{apiVersion: v1, kind: Pod, {metadata}, spec: {{containers: [{{name: app, image: '{image}',
+            ports: [{{containerPort: 8080}}]}}]}}}}
+---
+{{apiVersion: v1, kind: Service, {metadata}, spec: {{selector: {{app: web}}, ports: [{{port: 8080}}]}}}}
+---
+{{apiVersion: networking.k8s.io/v1, kind: Ingress, {metadata},
+  spec: {{ingressClassName: {}, rules: [{{host: {namespace}.example, http: {{paths: [{backend}]}}}}]}}}}",
+        coracle_plan::gateway::CLASS
+    );
+    eventually("the namespace to take pods", || cluster.apply(&manifest)).await?;
+    cluster.ready_pod(namespace, "web").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_code_works_at_every_master_once_and_gives_no_more_than_its_maker_has() -> Result<()> {
+    let cluster = Cluster::start().servers(2).agents(0).await?;
+    let (nobody, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
+    let at_first = Browser::at(&cluster, 0, &admin.token);
+    ensure!(at_first.name().await? == "kubernetes-admin");
+    let codes = || Request::post("/ui/api/codes");
+    ensure!(nobody.status(codes(), json!({})).await? == 401);
+    ensure!(
+        nobody.status(Request::get("/version"), json!({})).await? == 401,
+        "plain HTTP is never anonymous"
+    );
+    ensure!(admin.status(codes().header("impersonate-user", "bob"), json!({})).await? == 403);
+    ensure!(admin.status(codes().header("sec-fetch-site", "cross-site"), json!({})).await? == 403);
+
+    // A token is handed on as it is, so a session cannot prolong itself, nor outlive a ServiceAccount.
+    for maker in [&at_first, &Browser::ann(&cluster).await?] {
+        let code = maker.ok(codes(), json!({})).await?;
+        ensure!(nobody.redeem(&code).await?.token == maker.token);
+        ensure!(nobody.status(Request::post("/ui/api/session"), code).await? == 401);
+    }
+
+    let socket = |token: &str| {
+        let bearer = format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(token));
+        let request = Request::get("/api/v1/namespaces?watch=true").header("connection", "upgrade");
+        let request = request.header("upgrade", "websocket").header("sec-websocket-version", "13");
+        let request = request.header("sec-websocket-key", STANDARD.encode([0; 16]));
+        nobody.send(request.header("sec-websocket-protocol", format!("{bearer}, binary.k8s.io")), "")
+    };
+    let opened = socket(&admin.token).await?;
+    ensure!(opened.status() == 101 && opened.headers()["sec-websocket-protocol"] == "binary.k8s.io");
+
+    ensure!(admin.status(Request::delete("/ui/api/session"), json!({})).await? == 204);
+    ensure!(at_first.status(Request::post(WHO), json!({})).await? == 401);
+    ensure!(socket(&admin.token).await?.status() == 401);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_of_one_namespace_deploys_a_file_and_sees_nothing_of_others() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    let put = |namespace: &str| Request::put(format!("/ui/api/namespaces/{namespace}/modules/web"));
+    ensure!(ann.send(put("default"), "").await?.status() == 403);
+    ensure!(ann.send(put("team"), "#!/bin/sh").await?.status() == 400);
+    let pushed = json_of(ann.send(put("team"), HELLO).await?).await?;
+    deploy(&cluster, "team", pushed["image"].as_str().context("no image")?).await?;
+    deploy(&cluster, "default", "coracle.local/samples/hello").await?;
+
+    let proxy = "/api/v1/namespaces/team/pods/web:8080/proxy/";
+    text_of(ann.send(Request::get(proxy), "").await?).await?;
+    let modules = |namespace: &str| Request::get(format!("/ui/api/namespaces/{namespace}/pods/web/modules"));
+    let about = &ann.ok(modules("team"), json!(null)).await?["containers"][0];
+    ensure!(about["module"] == pushed["module"] && about["module"]["kind"] == "component", "{about}");
+    ensure!(about["name"] == "app" && about["coldStarts"] == 1 && about["memoryPeakBytes"] != 0, "{about}");
+    ensure!(ann.status(modules("default"), json!({})).await? == 403);
+
+    let has_points = |line: &Value| line["points"].as_array().is_some_and(|points| !points.is_empty());
+    let all = json!(admin.history("", has_points).await?).to_string();
+    ensure!(["\"node-1\"", "\"default\"", "\"team\""].iter().all(|name| all.contains(name)), "{all}");
+    let own = ann.history("namespace=team", has_points).await?;
+    ensure!(own[0]["kinds"] == json!(["namespace", "pod", "route"]), "{own:?}");
+    let own = json!(own).to_string();
+    ensure!(own.contains("\"web\"") && !own.contains("default") && !own.contains("node-1"), "{own}");
+    for query in ["", "namespace=default", "namespace=team&kinds=node"] {
+        ensure!(
+            ann.status(Request::get(format!("/ui/api/history?{query}")), json!({})).await? == 403,
+            "{query}"
+        );
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_through_the_gateway_become_a_route_of_the_history() -> Result<()> {
+    let cluster = Cluster::start()
+        .gateway(|gateway| (gateway.http_port, gateway.https_port) = (Some(0), Some(0)))
+        .await?;
+    deploy(&cluster, "default", "coracle.local/samples/hello").await?;
+    let admin = Browser::admin(&cluster, 0).await?;
+    admin.history("kinds=node", |line| line["time"].is_i64()).await?;
+    eventually("the route to answer", || async {
+        let ingress = Request::get("/apis/networking.k8s.io/v1/namespaces/default/ingresses/web");
+        let port = &admin.ok(ingress, json!(null)).await?["status"]["loadBalancer"]["ingress"][0]["ports"][0]
+            ["port"];
+        let visitor = Browser { address: format!("{}:{port}", cluster.node_ip(0)), token: String::new() };
+        text_of(visitor.send(Request::get("/").header("host", "default.example"), "").await?).await
+    })
+    .await?;
+    let is_timed =
+        |line: &Value| line["points"][0][1].as_f64() > Some(0.0) && line["points"][0][5].is_number();
+    let lines = admin.history("kinds=route&name=web", is_timed).await?;
+    let route = json!({"id": 0, "kind": "route", "namespace": "default", "name": "web", "routeKind": "Ingress", "service": "web"});
+    ensure!(lines.iter().any(|line| line["series"][0] == route), "{lines:?}");
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
+    deploy(&cluster, "default", "coracle.local/samples/hello").await?;
+    let (nobody, origin) = (Browser::at(&cluster, 0, ""), format!("http://{}", admin.address));
+    let page = json!({"namespace": "default", "resource": "pods", "name": "web", "port": "8080"});
+    ensure!(ann.status(Request::post("/ui/api/pages"), page.clone()).await? == 403);
+    let open = async |origin: &str| -> Result<http::Uri> {
+        let opened = admin.ok(Request::post("/ui/api/pages").header("origin", origin), page.clone()).await?;
+        Ok(opened["url"].as_str().context("no url")?.parse()?)
+    };
+
+    // At its own host everything is the pod's, the API's paths too.
+    let own = open(&origin).await?;
+    let at_host =
+        |path: &str| Request::get(path).header("host", own.authority().map_or("", |it| it.as_str()));
+    for path in ["/api/v1/secrets", "/ui/api/config"] {
+        let answer = nobody.send(at_host(path).header("impersonate-user", "nobody"), "").await?;
+        ensure!(!answer.headers().contains_key("content-security-policy"));
+        ensure!(text_of(answer).await?.contains(&format!("GET {path}")));
+    }
+    ensure!(nobody.status(at_host("/%2e%2e/exec"), json!({})).await? == 400);
+
+    let sandboxed = open("https://elsewhere.example").await?;
+    let proxies = ["/api/v1/namespaces/default/pods/web:8080/proxy/", "/api/v1/nodes/node-1/proxy/healthz"];
+    for (browser, path) in [(&nobody, sandboxed.path()), (&admin, proxies[0]), (&admin, proxies[1])] {
+        let answer = browser.send(Request::get(path), "").await?;
+        let policy = answer.headers()["content-security-policy"].to_str()?;
+        ensure!(answer.status() == 200 && policy.starts_with("sandbox ") && !policy.contains("same-origin"));
+        let script =
+            Request::get(path).header("sec-fetch-dest", "script").header("sec-fetch-site", "same-origin");
+        ensure!(browser.status(script, json!({})).await? == 403, "{path}");
+    }
+
+    admin.status(Request::delete("/ui/api/session"), json!({})).await?;
+    ensure!(nobody.status(at_host("/"), json!({})).await? == 410, "a page ends with its session");
+    cluster.stop().await;
+    Ok(())
+}
+
+/// An issuer whose ID token tells what it was asked with, and a Prometheus whose series do.
+fn others(parts: &Parts, body: &Value) -> Value {
+    let header =
+        |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let (url, form) = (format!("https://{}", header("host")), body.as_str().unwrap_or_default());
+    match parts.uri.path() {
+        "/.well-known/openid-configuration" => json!({
+            "issuer": url, "authorization_endpoint": format!("{url}/authorize"),
+            "token_endpoint": format!("{url}/token"), "scopes_supported": ["openid", "email"],
+        }),
+        "/token" if form.contains("code=good") => {
+            json!({"id_token": format!("{} {form}", header("authorization"))})
+        }
+        "/api/v1/query_range" if form.contains("namespace%3D%22team%22") => {
+            let value = if form.contains("memory") { "2048" } else { "0.5" };
+            let row =
+                |namespace| json!({"metric": {"namespace": namespace, "pod": "web"}, "values": [[7, value]]});
+            json!({"data": {"result": [row("team"), row("other")]}})
+        }
+        _ => json!({"error": "invalid_grant"}),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_server_asks_the_issuer_and_prometheus_for_the_page() -> Result<()> {
+    let (dir, pki) = (tempfile::tempdir()?, Pki::load_or_create(None)?);
+    let request =
+        CertRequest { cn: "others".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
+    let url = format!(
+        "https://127.0.0.1:{}",
+        outside::serve(tls::server(&pki.issue(&request)?, None)?, others).await?
+    );
+    let file =
+        |name: &str, text: &str| std::fs::write(dir.path().join(name), text).map(|()| dir.path().join(name));
+    let issuer =
+        json!({"url": url, "audiences": ["kubectl", "console"], "certificateAuthority": pki.ca_pem()});
+    let authentication = json!({
+        "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "anonymous": {"enabled": false},
+        "jwt": [{"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"}}}],
+    });
+    let authentication = file("authentication", &authentication.to_string())?;
+    let console = coracle::cli::ConsoleArgs {
+        console_oidc_client_id: Some("console".into()),
+        console_oidc_client_secret_file: Some(file("secret", "s3cret\n")?),
+        console_prometheus_url: Some(url.clone()),
+        console_prometheus_ca_file: Some(file("ca", pki.ca_pem())?),
+        ..Default::default()
+    };
+    let cluster = Cluster::start().agents(0).console(console);
+    let cluster = cluster.security(|security| security.authentication_config = Some(authentication)).await?;
+    let nobody = Browser::at(&cluster, 0, "");
+    let config = nobody.ok(Request::get("/ui/api/config"), json!(null)).await?;
+    ensure!(config["oidc"] == true && config["prometheus"] == true, "{config}");
+
+    let back = format!("http://{}/ui/oidc/callback", nobody.address);
+    let first = json!({"redirectUri": back, "state": "a&b", "codeChallenge": "c"});
+    let go = nobody.ok(Request::post("/ui/api/oidc/authorize"), first).await?["url"].to_string();
+    let parts =
+        ["/authorize?response_type=code&client_id=console", "scope=openid+email&state=a%26b", "method=S256"];
+    ensure!(parts.iter().all(|part| go.contains(part)), "{go}");
+    let token = || Request::post("/ui/api/oidc/token");
+    let second = |back: &str, code: &str| json!({"redirectUri": back, "code": code, "codeVerifier": "v"});
+    let asked = nobody.ok(token(), second(&back, "good")).await?["token"].to_string();
+    ensure!(
+        asked.contains(&STANDARD.encode("console:s3cret")) && asked.contains("code_verifier=v"),
+        "{asked}"
+    );
+    ensure!(nobody.status(token(), second(&back, "bad")).await? == 401);
+    ensure!(nobody.status(token(), second("https://evil.example/ui/oidc/callback", "good")).await? == 400);
+
+    let ann = Browser::ann(&cluster).await?;
+    let lines = ann.history("namespace=team&kinds=pod&range=86400", |line| line["synced"] == true).await?;
+    ensure!(
+        lines[1]["points"] == json!([[0, 0.5, 2048]]) && lines[1]["series"][0]["namespace"] == "team",
+        "{lines:?}"
+    );
+    cluster.stop().await;
+    Ok(())
+}
