@@ -1,8 +1,101 @@
-/** What surrounds every view: sign-in, navigation, the palette, themes. */
+/** What surrounds every view: sign-in, navigation, the palette, themes, narrow screens. */
+import { createHash } from "node:crypto";
 import { expect, expectAccessible, test } from "./fixtures";
+import { web } from "./manifests";
 
-test("an unknown address says so", async ({ page, open }) => {
+test("a code signs in once, and signing out ends its token", async ({ page, cluster, expectedErrors }) => {
+  const address = /http\S+#code=\S+/.exec(await cluster.run("ui", "--no-open"))?.[0] ?? "";
+  await page.goto(address);
+  const user = page.getByRole("button", { name: /^Signed in as \w/ });
+  await expect(user).toBeVisible();
+  expect(page.url()).not.toContain("code=");
+  const headers = { Authorization: `Bearer ${await page.evaluate(() => sessionStorage.getItem("coracle.token"))}` };
+  const status = async () => (await page.request.get(`${cluster.report.server}/api/v1/nodes`, { headers })).status();
+  expect(await status()).toBe(200);
+
+  expectedErrors.push(/401/, /Authentication failed/);
+  await user.click();
+  await page.getByRole("menuitem", { name: "Sign out" }).click();
+  await expect.poll(status).toBe(401);
+  await page.goto(address);
+  await expect(page.getByRole("alert")).toHaveText("This address was used already, or is too old.");
+  await expectAccessible(page);
+
+  await page.getByLabel("Token").fill("wrong");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("alert")).toHaveText("The server does not accept this token.");
+  await page.getByLabel("Token").fill(cluster.tokens.admin);
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("button", { name: "Signed in as admin" })).toBeVisible();
+});
+
+// The server's half, the exchange with a real issuer, has its own test.
+test("OpenID Connect checks the state and proves the challenge", async ({ page, cluster }) => {
+  let challenge = "";
+  await page.route("**/ui/api/config", (route) => route.fulfill({ json: { oidc: true } }));
+  await page.route("**/ui/api/oidc/authorize", (route) => {
+    const { redirectUri, state, codeChallenge } = route.request().postDataJSON();
+    const url = `${redirectUri}?code=granted&state=${challenge ? state : "forged"}`;
+    challenge = codeChallenge;
+    return route.fulfill({ json: { url } });
+  });
+  await page.route("**/ui/api/oidc/token", (route) => {
+    const { code, codeVerifier } = route.request().postDataJSON();
+    const isProven = code === "granted" && createHash("sha256").update(codeVerifier).digest("base64url") === challenge;
+    return route.fulfill({ json: { token: isProven ? cluster.tokens.admin : "wrong" } });
+  });
+  const start = page.getByRole("button", { name: "Continue with OpenID Connect" });
+  await page.goto(`${cluster.origin}/ui/`);
+  await start.click();
+  await expect(page.getByRole("alert")).toHaveText("This sign-in was not started in this tab.");
+  await page.goto(`${cluster.origin}/ui/r/nodes`);
+  await start.click();
+  await expect(page.getByRole("heading", { name: "Nodes" })).toBeVisible();
+});
+
+test("the keyboard alone finds an object, scales it and changes the theme", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+}) => {
+  await cluster.apply(web("one"), namespace);
   await open("/nowhere");
   await expect(page.getByText("The console has no such page.")).toBeVisible();
+  const run = async (typed: string, option: string) => {
+    await page.keyboard.press("Control+k");
+    await expect(page.getByRole("combobox")).toBeFocused();
+    await page.keyboard.insertText(typed);
+    await expect(page.getByRole("option", { selected: true })).toContainText(option);
+    await page.keyboard.press("Enter");
+  };
+  await run("web deployment", "Deployment in");
+  await expect(page.getByRole("button", { name: "Scale" })).toBeVisible();
+  await run("scale", "Scale");
+  await expect(page.getByLabel("Replicas")).toHaveValue("1");
+  await expect(page.getByLabel("Replicas")).toBeFocused();
+  await page.keyboard.press("ArrowUp");
+  await page.keyboard.press("Enter");
+  await expect(page.getByText("2/2 ready")).toBeVisible();
+  await expect(page.getByRole("dialog")).toBeHidden();
+  await run("dark", "Dark theme");
+  await expect(page.locator("html")).toHaveCSS("color-scheme", "dark");
+  await expectAccessible(page);
+  await page.keyboard.press("Control+k");
+  await expectAccessible(page);
+});
+
+test("on a phone the navigation is a drawer, and no page is wider than the screen", async ({ page, open }) => {
+  await page.setViewportSize({ width: 360, height: 740 });
+  await open("/r");
+  await page.getByRole("button", { name: "Navigation" }).click();
+  await page.getByRole("dialog").getByRole("link", { name: "Nodes" }).click();
+  const overflow = () => page.locator("main").evaluate((main) => main.scrollWidth - window.innerWidth);
+  const node = page.getByRole("link", { name: "node-1" });
+  await expect(node).toBeVisible();
+  expect(await overflow()).toBeLessThanOrEqual(0);
+  await node.click();
+  await expect(page.getByRole("button", { name: "Drain" })).toBeVisible();
+  expect(await overflow()).toBeLessThanOrEqual(0);
   await expectAccessible(page);
 });

@@ -2,7 +2,7 @@
 import { token } from "../session/token";
 import { json } from "./client";
 import { useAsync } from "./hooks";
-import type { Resource } from "./resources";
+import { builtIn, type Resource } from "./resources";
 
 /** How long an answer is reused. */
 const ANSWER_MS = 30_000;
@@ -47,6 +47,8 @@ export function useCan(verb: string, resource: Resource, scope: Scope = {}): boo
 
 /** Those of `resources` that the user may list in `namespace`. */
 export async function listable<R extends Resource>(resources: R[], namespace: string | undefined): Promise<R[]> {
+  // For administrators one question stands for all.
+  if (await can("list", builtIn("*", "*", "*"), { namespace })) return resources;
   const allowed = await Promise.all(resources.map((resource) => can("list", resource, { namespace })));
   return resources.filter((_, index) => allowed[index]);
 }

@@ -83,6 +83,7 @@ function extensions(readOnly: boolean, submit: () => void): Extension {
     EditorView.contentAttributes.of({ "aria-label": "YAML", tabindex: "0" }),
     EditorState.readOnly.of(readOnly),
     keymap.of([...own, ...defaultKeymap, ...historyKeymap, ...searchKeymap, ...foldKeymap, ...lintKeymap]),
+    EditorView.lineWrapping,
     assistance(),
     lineNumbers(),
     foldGutter(),

@@ -1,5 +1,6 @@
 /** YAML as kubectl reads it, and objects as the editor shows and compares them. */
 import { type Document, parseAllDocuments, stringify, type Tags } from "yaml";
+import type { KubeObject } from "../api/types";
 
 /** A decoded mapping. */
 export type Fields = Record<string, unknown>;
@@ -11,7 +12,6 @@ const DIALECT = {
     tags.filter((tag) => typeof tag === "string" || !(tag.tag.endsWith(":timestamp") || tag.format === "TIME")),
 } as const;
 
-const LEADING = ["apiVersion", "kind", "metadata"];
 const SERVER_METADATA = ["managedFields", "resourceVersion", "generation", "uid", "creationTimestamp"];
 
 /** The documents of a text, with their errors and positions. Empty ones are left out. */
@@ -44,10 +44,12 @@ export function toYaml(value: unknown, options: { sorted?: boolean } = {}): stri
   });
 }
 
-/** An object in the order in which people write it, with its status last. */
-export function arranged(object: Fields): Fields {
-  const { status, ...rest } = object;
-  return { ...Object.fromEntries(LEADING.map((key) => [key, object[key]])), ...rest, status };
+/** An object in the order in which people write it, without kubectl's copy of it. An edit leaves that copy alone. */
+export function arranged({ apiVersion, kind, metadata, status, ...rest }: KubeObject & Fields): Fields {
+  const { name, namespace, labels, annotations = {}, ...others } = metadata;
+  const { "kubectl.kubernetes.io/last-applied-configuration": _, ...notes } = annotations;
+  const first = { name, namespace, labels, annotations: Object.keys(notes).length > 0 ? notes : undefined };
+  return { apiVersion, kind, metadata: { ...first, ...others }, ...rest, status };
 }
 
 /** What a user can change of an object: all but its status and the metadata that the server keeps. */
@@ -63,8 +65,9 @@ export function mergePatch(before: Fields, after: Fields): Fields {
   const own = (fields: Fields, key: string) => (Object.hasOwn(fields, key) ? fields[key] : undefined);
   const changes = [...new Set([...Object.keys(before), ...Object.keys(after)])].flatMap((key) => {
     const [old, now] = [own(before, key), own(after, key)];
-    if (isFields(old) && isFields(now)) {
-      const nested = mergePatch(old, now);
+    // Removing the last annotation that one sees must not remove those that one does not.
+    if (isFields(old) && (isFields(now) || (key === "annotations" && !now))) {
+      const nested = mergePatch(old, (now ?? {}) as Fields);
       return Object.keys(nested).length > 0 ? [[key, nested]] : [];
     }
     return JSON.stringify(old) === JSON.stringify(now) ? [] : [[key, now ?? null]];

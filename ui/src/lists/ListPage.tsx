@@ -31,7 +31,10 @@ function List({ resource }: { resource: DiscoveredResource }) {
   );
   const applied = useDeferredValue(filter);
   const rows = useMemo(() => filterRows(table.items, applied), [table.items, applied]);
-  const mayCreate = useCan("create", resource, { namespace }) !== false && resource.verbs.includes("create");
+  const mayCreate =
+    useCan("create", resource, { namespace }) !== false &&
+    resource.verbs.includes("create") &&
+    resource.kind !== "Event";
   const title = pluralTitle(resource);
   const where = namespace === undefined ? "this cluster" : namespace || "all namespaces";
   const total = table.items.length.toLocaleString("en");

@@ -7,12 +7,14 @@ import { Link } from "wouter";
 import { objectRoute, type Resource } from "../api/resources";
 import type { Row } from "../api/types";
 import { Age, Status } from "../components";
-import { type Order, pluralTitle, type ShownColumn, sorter, stateTone } from "./columns";
+import { moment, type Order, pluralTitle, type ShownColumn, sorter, stateTone } from "./columns";
 
 /** As in `lists.css`. */
 const ROW_PX = 37;
 /** Widths are estimated from the text of so many rows. */
 const SAMPLED_ROWS = 300;
+/** Longer texts are cut to this width before the table scrolls sideways. */
+const SQUEEZED_PX = 280;
 
 interface ResourceTableProps {
   resource: Resource;
@@ -37,8 +39,8 @@ export function ResourceTable({ resource, columns, rows }: ResourceTableProps) {
   const items = virtualizer.getVirtualItems();
   const onKeyDown = (event: KeyboardEvent) => moveFocus(event, scroller.current, sorted.length);
   const layout = {
-    "--columns": widths.map((width) => `minmax(${width}px, ${width}fr)`).join(" "),
-    minWidth: widths.reduce((sum, width) => sum + width, 0),
+    "--columns": widths.map((width) => `minmax(${Math.min(width, SQUEEZED_PX)}px, ${width}fr)`).join(" "),
+    minWidth: widths.reduce((sum, width) => sum + Math.min(width, SQUEEZED_PX), 0),
   };
   return (
     <div className="resource-table" ref={scroller}>
@@ -72,6 +74,16 @@ export function Cell({ column, row }: { column: ShownColumn; row: Row }) {
   const text = column.text(row);
   if (!text) return <span className="muted">–</span>;
   if (column.role === "time") return <Age time={text} />;
+  const [, restarts, age] = /^(\d+) \((\w+) ago\)$/.exec(text) ?? [];
+  if (age)
+    return (
+      <>
+        {restarts}{" "}
+        <span className="muted">
+          (<Age time={moment(age, row.receivedMs)} /> ago)
+        </span>
+      </>
+    );
   if (column.role !== "state" || /^\d+$/.test(text)) return text;
   return <Status tone={stateTone(text)}>{text}</Status>;
 }
@@ -102,7 +114,7 @@ const TableRow = memo(
         {columns.map((column) => {
           const text = column.text(row);
           return (
-            <td key={column.name} className={column.role} title={text.length > 40 ? text : undefined}>
+            <td key={column.name} className={column.role} title={text.length > 32 ? text : undefined}>
               {column.role === "name" && (
                 <Link href={objectRoute(resource, row.metadata)}>{text || row.metadata.name}</Link>
               )}
@@ -116,7 +128,7 @@ const TableRow = memo(
   },
 );
 
-/** The least width of each column, in pixels. It only grows, so that columns stay put while rows come and go. */
+/** The width of each column, in pixels. It only grows, so that columns stay put while rows come and go. */
 function useWidths(columns: ShownColumn[], rows: readonly Row[]): number[] {
   const widest = useRef(new WeakMap<ShownColumn, number>()).current;
   return useMemo(() => {
@@ -126,7 +138,7 @@ function useWidths(columns: ShownColumn[], rows: readonly Row[]): number[] {
       const lengths = column.role === "time" ? [] : sample.map((row) => column.text(row).length);
       const letters = Math.max(widest.get(column) ?? column.name.length + 2, ...lengths);
       widest.set(column, letters);
-      return Math.round(Math.min(letters, 52) * 7.3) + (column.role === "state" ? 46 : 32);
+      return Math.round(Math.min(letters, 80) * 7.2) + (column.role === "state" ? 46 : 32);
     });
   }, [columns, rows, widest]);
 }

@@ -115,7 +115,7 @@ function cellText(cell: unknown): string {
 }
 
 /** The moment that an age such as `5m3s` stood for when it was received. */
-function moment(age: string, receivedMs: number): string {
+export function moment(age: string, receivedMs: number): string {
   if (!/^(\d+[smhdy])+/.test(age)) return Number.isNaN(Date.parse(age)) ? "" : age;
   let seconds = 0;
   for (const [, count, unit = "s"] of age.replace(/ .*/, "").matchAll(/(\d+)(\D)/g)) {

@@ -1,6 +1,6 @@
 /**
  * xterm.js under the Content-Security-Policy. Its DOM renderer makes `<style>` elements and sets `style` attributes,
- * and has no option for a nonce. So it gets elements that carry the nonce, or that set styles through the CSSOM.
+ * and has no option for a nonce. So its sheets get the nonce as they are made, and its attributes go through the CSSOM.
  */
 import "@xterm/xterm/css/xterm.css";
 import { Terminal } from "@xterm/xterm";
@@ -15,12 +15,6 @@ const THEME = { background: "#0b0f12", foreground: "#dbe2e8", cursor: "#56c5d8",
 /** Opens a terminal in `parent`. What a program prints can neither open a link nor reach the clipboard. */
 export function openTerminal(parent: HTMLElement): Terminal {
   const terminal = new Terminal({
-    documentOverride: new Proxy(document, {
-      get(target, name) {
-        const value = name === "createElement" ? createElement : Reflect.get(target, name);
-        return typeof value === "function" ? value.bind(target) : value;
-      },
-    }),
     theme: THEME,
     fontFamily: getComputedStyle(parent).getPropertyValue("--mono"),
     fontSize: 13,
@@ -29,7 +23,7 @@ export function openTerminal(parent: HTMLElement): Terminal {
     scrollback: SCROLLBACK_LINES,
     linkHandler: { activate() {} },
   });
-  // The scrollbar's sheet is made by the real document, while the terminal opens.
+  // All sheets are made while the terminal opens.
   Object.defineProperty(document, "createElement", { value: createElement, configurable: true });
   try {
     terminal.open(parent);
@@ -44,11 +38,11 @@ export function openTerminal(parent: HTMLElement): Terminal {
 function createElement(tag: string): HTMLElement {
   const element = Document.prototype.createElement.call(document, tag) as HTMLElement;
   if (tag === "style") element.nonce = styleNonce();
-  if (tag === "span") element.setAttribute = setAttribute;
   return element;
 }
 
-function setAttribute(this: HTMLElement, name: string, value: string): void {
+// Cells with a colour outside the palette are spans with a `style` attribute.
+HTMLSpanElement.prototype.setAttribute = function (name, value) {
   if (name === "style") this.style.cssText = value;
   else Element.prototype.setAttribute.call(this, name, value);
-}
+};

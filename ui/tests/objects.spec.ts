@@ -1,0 +1,201 @@
+/** Any object: its list, its editor, its graph, and what can be done to it. */
+import type { Page } from "@playwright/test";
+import { expect, expectAccessible, test } from "./fixtures";
+import { shellPod, web } from "./manifests";
+
+async function confirm(page: Page, verb: string): Promise<void> {
+  await page.getByRole("dialog").getByRole("button", { name: verb, exact: true }).click();
+  await expect(page.getByRole("dialog")).toBeHidden();
+}
+
+test("a custom resource is listed live, with its own columns and few rows in the document", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+}) => {
+  const group = `${namespace}.example.com`;
+  await cluster.apply(`
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: boats.${group}}
+spec:
+  group: ${group}
+  scope: Namespaced
+  names: {plural: boats, kind: Boat}
+  versions:
+  - {name: v1, served: true, storage: true, additionalPrinterColumns: [{name: Oars, type: integer, jsonPath: .oars}],
+     schema: {openAPIV3Schema: {type: object, properties: {oars: {type: integer}}}}}`);
+  const path = `/apis/${group}/v1/namespaces/${namespace}/boats`;
+  await expect(() => cluster.api("GET", path)).toPass();
+  const make = (n: number) =>
+    cluster.api("POST", path, {
+      apiVersion: `${group}/v1`,
+      kind: "Boat",
+      metadata: { name: `boat-${n}` },
+      oars: 1000 - n,
+    });
+  for (let n = 1; n <= 120; n += 1) await make(n);
+  await expect(async () => expect(JSON.stringify(await cluster.api("GET", "/apis"))).toContain(group)).toPass();
+  await open(`/r/boats.${group}`);
+  const table = page.getByRole("table", { name: "Boats" });
+  await expect(table).toHaveAttribute("aria-rowcount", "121");
+  expect(await table.getByRole("row").count()).toBeLessThan(40);
+  await expectAccessible(page);
+
+  await table.getByRole("link").first().press("End");
+  await expect(table.getByRole("link", { name: "boat-120" })).toBeFocused();
+  await page.keyboard.press("/");
+  await page.keyboard.insertText("boat-12");
+  await make(121);
+  await cluster.api("DELETE", `${path}/boat-120`);
+  await expect(table.getByRole("link")).toHaveText(["boat-12", "boat-121"]);
+  await table.getByRole("button", { name: "Oars" }).click();
+  await expect(table.getByRole("link")).toHaveText(["boat-121", "boat-12"]);
+});
+
+test("the editor completes, validates, shows a dry run and keeps what others changed", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
+  await cluster.apply(web("one"), namespace);
+  const path = `/apis/apps/v1/namespaces/${namespace}/deployments/web`;
+  const label = (team: string) =>
+    cluster.api("PATCH", path, { metadata: { labels: { team } } }, "application/merge-patch+json");
+  await open(`/r/deployments.apps/${namespace}/web/yaml`);
+  await expect(page.getByText("1/1 ready")).toBeVisible();
+  await page.getByRole("textbox", { name: "YAML" }).getByText("progressDeadlineSeconds").click();
+  await page.keyboard.press("End");
+  await page.keyboard.type("\nminR");
+  await page.getByRole("option", { name: /minReadySeconds/ }).click();
+  await page.keyboard.insertText("x");
+  await expect(page.getByText(/Line \d+: This has to be a whole number./)).toBeVisible();
+  await expectAccessible(page);
+
+  expectedErrors.push(/422/);
+  await page.keyboard.press("Backspace");
+  await page.keyboard.insertText("-3");
+  await page.keyboard.press("Control+s");
+  await expect(page.getByRole("alert")).toContainText("spec.minReadySeconds");
+  await page.keyboard.press("ArrowLeft");
+  await page.keyboard.press("Backspace");
+  await page.keyboard.press("Control+s");
+  await expect(page.locator("ins, del")).toHaveText([/^\+ +minReadySeconds: 3$/]);
+  await expectAccessible(page);
+  expect((await cluster.api("GET", path)).spec.minReadySeconds).toBeUndefined();
+
+  await label("other");
+  await page.getByRole("button", { name: "Apply" }).click();
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("Somebody has changed the object");
+  await page.getByRole("button", { name: "Back", exact: true }).click();
+  await page.getByRole("button", { name: "Review changes" }).click();
+  // The controller may write the status between a read and the write, which is then tried again.
+  expectedErrors.push(/409/);
+  await confirm(page, "Apply");
+  expect(await cluster.api("GET", path)).toMatchObject({
+    metadata: { labels: { team: "other" } },
+    spec: { minReadySeconds: 3 },
+  });
+});
+
+test("a manifest is created, drawn as a graph, and deleted with what goes along", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
+  // Whether an object exists is learnt by asking for it.
+  expectedErrors.push(/404.*\/(web|key)\)/);
+  await open("/create");
+  await page
+    .getByRole("textbox", { name: "YAML" })
+    .fill(`${web("one")}\n---\n{apiVersion: v1, kind: Secret, metadata: {name: key}, stringData: {a: b}}`);
+  await page.getByRole("button", { name: "Review changes" }).click();
+  await expect(page.getByRole("heading", { name: `Secret key in ${namespace}` })).toBeVisible();
+  await confirm(page, "Apply");
+  await page.getByRole("link", { name: "Related" }).click();
+  const graph = page.getByRole("region", { name: "Owners and dependents" });
+  await expect(graph.getByRole("link")).toHaveText([/^Deployment1\/1web$/, /^ReplicaSetweb-/, /^PodRunningweb-/]);
+  await expectAccessible(page);
+  await page.getByRole("main").getByRole("link", { name: "Events" }).click();
+  await expect(page.getByRole("cell", { name: "ScalingReplicaSet" })).toBeVisible();
+
+  await page.getByRole("button", { name: "Delete" }).click();
+  await expect(page.getByRole("list", { name: "Dependents" }).getByRole("listitem")).toHaveText([
+    /1 ReplicaSet/,
+    /1 Pod/,
+  ]);
+  await expectAccessible(page);
+  await confirm(page, "Delete");
+  await expect(page.getByText(`No Deployments in ${namespace}`)).toBeVisible();
+  await expect.poll(async () => (await cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`)).items).toEqual([]);
+});
+
+for (const kind of ["Deployment", "StatefulSet"]) {
+  test(`a ${kind} is restarted and rolled back`, async ({ page, open, cluster, namespace }) => {
+    const plural = `${kind.toLowerCase()}s`;
+    const template = async () =>
+      (await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/${plural}/web`)).spec.template;
+    await cluster.apply(web("one", kind), namespace);
+    const first = await template();
+    await open(`/r/${plural}.apps/${namespace}/web`);
+    await expect(page.getByText("1/1 ready")).toBeVisible();
+    await page.getByRole("button", { name: "Restart", exact: true }).click();
+    await confirm(page, "Restart");
+    expect(await template()).not.toEqual(first);
+    await page.getByRole("button", { name: "Roll back" }).click();
+    await expect(page.locator("del").last()).toContainText("restartedAt");
+    await confirm(page, "Roll back");
+    expect(await template()).toEqual(first);
+  });
+}
+
+test("a drain asks before something is lost, and waits for a budget", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+  expectedErrors,
+}) => {
+  expectedErrors.push(/429/, /404.*\/eviction/);
+  await cluster.apply(
+    `${shellPod("lone", "sleep infinity", { app: "lone" })}
+---
+{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: keep}, spec: {minAvailable: 1, selector: {matchLabels: {app: lone}}}}
+---${web("one", "DaemonSet")}`,
+    namespace,
+  );
+  const budget = `/apis/policy/v1/namespaces/${namespace}/poddisruptionbudgets/keep`;
+  await expect.poll(async () => (await cluster.api("GET", budget)).status?.currentHealthy).toBe(1);
+  try {
+    await open("/r/nodes/-/node-1");
+    await expect(
+      page.getByRole("table", { name: "Pods" }).getByRole("row", { name: new RegExp(`^web-.*${namespace}`) }),
+    ).toBeVisible();
+    await page.getByRole("button", { name: "Drain" }).click();
+    const dialog = page.getByRole("dialog");
+    const pods = dialog.getByRole("listitem").filter({ hasText: namespace });
+    await expect(pods).toHaveText([`${namespace}/lone Nothing will replace it`]);
+    await expect(dialog.getByRole("button", { name: "Drain" })).toBeDisabled();
+    await dialog.getByText("Evict pods even if").click();
+    await dialog.getByRole("button", { name: "Drain" }).click();
+    await expect(pods).toContainText("disruption budget");
+    await cluster.api("DELETE", budget);
+    await expect(dialog.getByText("node-1 is drained.")).toBeVisible();
+    await confirm(page, "Done");
+    await page.getByRole("button", { name: "Uncordon" }).click();
+    await confirm(page, "Uncordon");
+    await expect(page.getByRole("button", { name: "Cordon", exact: true })).toBeVisible();
+  } finally {
+    await cluster.api(
+      "PATCH",
+      "/api/v1/nodes/node-1",
+      { spec: { unschedulable: null } },
+      "application/merge-patch+json",
+    );
+  }
+});
