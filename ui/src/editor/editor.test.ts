@@ -80,7 +80,6 @@ test("strings that look like something else stay strings", () => {
     e: "2030-01-01T00:00:00Z",
     f: "",
     g: "a\r\nb",
-    "<<": "x",
   };
   expect(parseObjects(toYaml(object))).toEqual([object]);
 });

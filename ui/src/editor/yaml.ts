@@ -1,5 +1,5 @@
 /** YAML as kubectl reads it, and objects as the editor shows and compares them. */
-import { type Document, parseAllDocuments, stringify, type Tags } from "yaml";
+import { type Document, isScalar, parseAllDocuments, stringify, type Tags } from "yaml";
 import type { KubeObject } from "../api/types";
 
 /** A decoded mapping. */
@@ -17,7 +17,9 @@ const SERVER_METADATA = ["managedFields", "resourceVersion", "generation", "uid"
 /** The documents of a text, with their errors and positions. Empty ones are left out. */
 export function parseDocuments(text: string): Document.Parsed[] {
   const documents: Document.Parsed[] = parseAllDocuments(text, { ...DIALECT, prettyErrors: false });
-  return documents.filter(({ contents, errors }) => errors.length > 0 || (contents && contents.toJSON() !== null));
+  return documents.filter(
+    ({ contents, errors }) => errors.length > 0 || (isScalar(contents) ? contents.value !== null : contents),
+  );
 }
 
 /** The objects of a text. Throws at the first mistake, naming its line. */

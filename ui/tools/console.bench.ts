@@ -1,0 +1,167 @@
+/**
+ * `npm run bench`: how soon the console is usable, and what 5,000 pods of which 100 a second change cost the browser
+ * and the server. It prints numbers and asserts none. Linux only; give it an optimised `$CORACLE_BIN` and a quiet machine.
+ */
+import { readFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Browser, type Page, test } from "@playwright/test";
+import { Cluster } from "../tests/cluster";
+import { web } from "../tests/manifests";
+
+const PODS = Number(process.env.PODS ?? 5000);
+const CHANGES_PER_SECOND = 100;
+const PODS_PER_DEPLOYMENT = 50;
+const MEASURED_MS = 10_000;
+const VIEWS = [
+  { route: "/", rows: "main table tbody a" },
+  { route: "/r/pods", rows: ".resource-table tbody a" },
+];
+
+test("opening", async ({ browser }) => {
+  const cluster = await Cluster.start();
+  await cluster.apply(web("hello"));
+  for (const view of VIEWS) {
+    const times = { cold: [] as number[], cached: [] as number[] };
+    for (let round = 0; round < 7; round += 1) {
+      const page = await newPage(browser, cluster, view.rows);
+      times.cold.push(await openMs(page, cluster, view.route));
+      times.cached.push(await openMs(page, cluster, view.route));
+      await page.close();
+    }
+    console.log(
+      `${view.route}: usable after ${percentile(times.cold, 0.5).toFixed(0)} ms, with files cached ${percentile(times.cached, 0.5).toFixed(0)} ms`,
+    );
+  }
+  await cluster.stop();
+});
+
+test("under load", async ({ browser }) => {
+  const cluster = await Cluster.start(["--fake-nodes", String(Math.ceil(PODS / 100))]);
+  const names = await createPods(cluster);
+  const stopChanging = keepChanging(cluster, names);
+  const idle = await serverLoad(cluster, () => sleep(MEASURED_MS));
+  console.log(`${names.length} pods; the server without a console: ${idle.toFixed(1)} % of a core`);
+  for (const view of VIEWS) {
+    const page = await newPage(browser, cluster, view.rows);
+    console.log(`${view.route}: first rows after ${(await openMs(page, cluster, view.route)).toFixed(0)} ms`);
+    // Until the last page of the list has arrived.
+    await sleep(5000);
+    const load = await serverLoad(cluster, async () => console.log(`  at rest: ${await frames(page, false)}`));
+    console.log(`  scrolling: ${await frames(page, true)}`);
+    console.log(`  ${await memory(browser, page)}; the server: ${(load - idle).toFixed(1)} % of a core more`);
+    await page.close();
+  }
+  console.log(`${(await stopChanging()).toFixed(0)} changes a second`);
+  await cluster.stop();
+});
+
+/** A signed-in page that notes when the first of `rows` has been painted. */
+async function newPage(browser: Browser, cluster: Cluster, rows: string): Promise<Page> {
+  const page = await browser.newPage();
+  await page.addInitScript(
+    ([token = "", selector = ""]) => {
+      sessionStorage.setItem("coracle.token", token);
+      const usable = new Promise((resolve) => {
+        const look = () =>
+          document.querySelector(selector) ? setTimeout(() => resolve(performance.now())) : requestAnimationFrame(look);
+        look();
+      });
+      Object.assign(window, { usable });
+    },
+    [cluster.tokens.admin, rows],
+  );
+  return page;
+}
+
+async function openMs(page: Page, cluster: Cluster, route: string): Promise<number> {
+  await page.goto(`${cluster.origin}/ui${route}`, { waitUntil: "commit" });
+  return page.evaluate<number>("usable");
+}
+
+async function createPods(cluster: Cluster): Promise<string[]> {
+  for (let index = 0; index < PODS / PODS_PER_DEPLOYMENT; index += 1) {
+    await cluster.apply(`${web("hello").replaceAll(": web", `: app-${index}`)}\n  replicas: ${PODS_PER_DEPLOYMENT}`);
+  }
+  type Deployment = { status: { readyReplicas?: number } };
+  const list = async (path: string) => (await cluster.api("GET", path)).items;
+  while (
+    (await list("/apis/apps/v1/deployments")).some(
+      ({ status }: Deployment) => status.readyReplicas !== PODS_PER_DEPLOYMENT,
+    )
+  ) {
+    await sleep(1000);
+  }
+  return (await list("/api/v1/namespaces/default/pods")).map(
+    (pod: { metadata: { name: string } }) => pod.metadata.name,
+  );
+}
+
+/** Annotates one pod after another. The function that it returns stops that, and tells the rate that was reached. */
+function keepChanging(cluster: Cluster, names: string[]): () => Promise<number> {
+  const start = performance.now();
+  const seconds = () => (performance.now() - start) / 1000;
+  let count = 0;
+  let stopped = false;
+  const writer = async () => {
+    while (!stopped) {
+      const own = count++;
+      await sleep(Math.max(0, (own / CHANGES_PER_SECOND - seconds()) * 1000));
+      const path = `/api/v1/namespaces/default/pods/${names[(own * 37) % names.length]}`;
+      await cluster.api(
+        "PATCH",
+        path,
+        { metadata: { annotations: { count: String(own) } } },
+        "application/merge-patch+json",
+      );
+    }
+  };
+  const writers = Promise.all([writer(), writer(), writer(), writer()]);
+  return async () => {
+    stopped = true;
+    await writers;
+    return count / seconds();
+  };
+}
+
+async function frames(page: Page, scroll: boolean): Promise<string> {
+  const gaps = await page.evaluate(
+    async ([durationMs, scroll]) => {
+      const scroller = document.querySelector(".resource-table") ?? document.querySelector("main");
+      const times = [await new Promise(requestAnimationFrame)];
+      while ((times.at(-1) ?? 0) - (times[0] ?? 0) < durationMs) {
+        if (scroll) scroller?.scrollBy(0, times.length % 200 < 100 ? 20 : -20);
+        times.push(await new Promise(requestAnimationFrame));
+      }
+      return times.slice(1).map((time, index) => time - (times[index] ?? 0));
+    },
+    [MEASURED_MS, scroll] as const,
+  );
+  const rate = (gaps.length * 1000) / gaps.reduce((sum, gap) => sum + gap);
+  return `${rate.toFixed(1)} frames a second, 99 % within ${percentile(gaps, 0.99).toFixed(0)} ms`;
+}
+
+/** The heap with its garbage, and what the tab's process has for itself, which is what a task manager shows. */
+async function memory(browser: Browser, page: Page): Promise<string> {
+  const { usedSize } = await (await page.context().newCDPSession(page)).send("Runtime.getHeapUsage");
+  const { processInfo } = await (await browser.newBrowserCDPSession()).send("SystemInfo.getProcessInfo");
+  const kilobytes = processInfo
+    .filter(({ type }) => type === "renderer")
+    .map(({ id }) => Number(/RssAnon:\s*(\d+)/.exec(readFileSync(`/proc/${id}/status`, "utf8"))?.[1]));
+  return `heap ${(usedSize / 1e6).toFixed(0)} MB, tab ${((Math.max(...kilobytes) * 1024) / 1e6).toFixed(0)} MB`;
+}
+
+/** The percentage of a core that the cluster takes during `work`. */
+async function serverLoad(cluster: Cluster, work: () => Promise<unknown>): Promise<number> {
+  // User and system time, in hundredths of a second (proc(5)).
+  const ticks = () => {
+    const fields = readFileSync(`/proc/${cluster.report.pid}/stat`, "utf8").replace(/.*\) /, "").split(" ");
+    return Number(fields[11]) + Number(fields[12]);
+  };
+  const [before, start] = [ticks(), performance.now()];
+  await work();
+  return ((ticks() - before) * 1000) / (performance.now() - start);
+}
+
+function percentile(values: number[], share: number): number {
+  return values.toSorted((a, b) => a - b)[Math.floor(values.length * share)] ?? Number.NaN;
+}
