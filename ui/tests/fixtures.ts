@@ -19,11 +19,12 @@ interface Fixtures {
 }
 
 /** Playwright's `test` with the fixtures above. */
-export const test = base.extend<Fixtures, { cluster: Cluster }>({
+export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Cluster }>({
+  // A file that sets other flags gets a cluster of its own.
+  clusterFlags: [[], { scope: "worker", option: true }],
   cluster: [
-    // biome-ignore lint/correctness/noEmptyPattern: Playwright reads a fixture's needs from this pattern
-    async ({}, use) => {
-      const cluster = await Cluster.start();
+    async ({ clusterFlags }, use) => {
+      const cluster = await Cluster.start(clusterFlags);
       await use(cluster);
       await cluster.stop();
     },
@@ -35,7 +36,7 @@ export const test = base.extend<Fixtures, { cluster: Cluster }>({
     await use(name);
     await cluster.api("DELETE", `/api/v1/namespaces/${name}`);
   },
-  // biome-ignore lint/correctness/noEmptyPattern: as above
+  // biome-ignore lint/correctness/noEmptyPattern: Playwright reads a fixture's needs from this pattern
   expectedErrors: async ({}, use) => use([]),
   // The page depends on the namespace so that it is closed before that is deleted.
   page: async ({ page, cluster, expectedErrors, namespace: _ }, use) => {
@@ -76,4 +77,10 @@ export async function expectAccessible(page: Page): Promise<void> {
   expect(serious.flatMap(({ id, nodes }) => nodes.map((node) => `${id}: ${node.html} ${node.failureSummary}`))).toEqual(
     [],
   );
+}
+
+/** Presses a button of the open dialog, and waits until that has closed it. */
+export async function confirm(page: Page, verb: string): Promise<void> {
+  await page.getByRole("dialog").getByRole("button", { name: verb, exact: true }).click();
+  await expect(page.getByRole("dialog")).toBeHidden();
 }

@@ -1,12 +1,6 @@
 /** Any object: its list, its editor, its graph, and what can be done to it. */
-import type { Page } from "@playwright/test";
-import { expect, expectAccessible, test } from "./fixtures";
-import { shellPod, web } from "./manifests";
-
-async function confirm(page: Page, verb: string): Promise<void> {
-  await page.getByRole("dialog").getByRole("button", { name: verb, exact: true }).click();
-  await expect(page.getByRole("dialog")).toBeHidden();
-}
+import { confirm, expect, expectAccessible, test } from "./fixtures";
+import { web } from "./manifests";
 
 test("a custom resource is listed live, with its own columns and few rows in the document", async ({
   page,
@@ -153,49 +147,3 @@ for (const kind of ["Deployment", "StatefulSet"]) {
     expect(await template()).toEqual(first);
   });
 }
-
-test("a drain asks before something is lost, and waits for a budget", async ({
-  page,
-  open,
-  cluster,
-  namespace,
-  expectedErrors,
-}) => {
-  expectedErrors.push(/429/, /404.*\/eviction/);
-  await cluster.apply(
-    `${shellPod("lone", "sleep infinity", { app: "lone" })}
----
-{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: keep}, spec: {minAvailable: 1, selector: {matchLabels: {app: lone}}}}
----${web("one", "DaemonSet")}`,
-    namespace,
-  );
-  const budget = `/apis/policy/v1/namespaces/${namespace}/poddisruptionbudgets/keep`;
-  await expect.poll(async () => (await cluster.api("GET", budget)).status?.currentHealthy).toBe(1);
-  try {
-    await open("/r/nodes/-/node-1");
-    await expect(
-      page.getByRole("table", { name: "Pods" }).getByRole("row", { name: new RegExp(`^web-.*${namespace}`) }),
-    ).toBeVisible();
-    await page.getByRole("button", { name: "Drain" }).click();
-    const dialog = page.getByRole("dialog");
-    const pods = dialog.getByRole("listitem").filter({ hasText: namespace });
-    await expect(pods).toHaveText([`${namespace}/lone Nothing will replace it`]);
-    await expect(dialog.getByRole("button", { name: "Drain" })).toBeDisabled();
-    await dialog.getByText("Evict pods even if").click();
-    await dialog.getByRole("button", { name: "Drain" }).click();
-    await expect(pods).toContainText("disruption budget");
-    await cluster.api("DELETE", budget);
-    await expect(dialog.getByText("node-1 is drained.")).toBeVisible();
-    await confirm(page, "Done");
-    await page.getByRole("button", { name: "Uncordon" }).click();
-    await confirm(page, "Uncordon");
-    await expect(page.getByRole("button", { name: "Cordon", exact: true })).toBeVisible();
-  } finally {
-    await cluster.api(
-      "PATCH",
-      "/api/v1/nodes/node-1",
-      { spec: { unschedulable: null } },
-      "application/merge-patch+json",
-    );
-  }
-});

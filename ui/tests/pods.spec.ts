@@ -7,7 +7,10 @@ test("logs of several pods are followed and searched, also of the previous conta
   open,
   cluster,
   namespace,
+  expectedErrors,
 }) => {
+  // A log may be asked for between two runs of its container.
+  expectedErrors.push(/\/log\?.*400|400.*\/log\?/);
   await cluster.apply(shellPod("long", "seq 1 300; echo the end; sleep infinity"), namespace);
   await open("/logs");
   const log = page.getByRole("log");

@@ -123,7 +123,19 @@ function keepChanging(cluster: Cluster, names: string[]): () => Promise<number> 
   };
 }
 
+/** Returns a function that tells how long the page's main thread has computed since. Other load hardly changes that. */
+async function mainThreadMs(page: Page): Promise<() => Promise<number>> {
+  const session = await page.context().newCDPSession(page);
+  await session.send("Performance.enable", { timeDomain: "threadTicks" });
+  return async () => {
+    const { metrics } = await session.send("Performance.getMetrics");
+    await session.detach();
+    return (metrics.find(({ name }) => name === "TaskDuration")?.value ?? Number.NaN) * 1000;
+  };
+}
+
 async function frames(page: Page, scroll: boolean): Promise<string> {
+  const busyMs = await mainThreadMs(page);
   const gaps = await page.evaluate(
     async ([durationMs, scroll]) => {
       const scroller = document.querySelector(".resource-table") ?? document.querySelector("main");
@@ -137,7 +149,7 @@ async function frames(page: Page, scroll: boolean): Promise<string> {
     [MEASURED_MS, scroll] as const,
   );
   const rate = (gaps.length * 1000) / gaps.reduce((sum, gap) => sum + gap);
-  return `${rate.toFixed(1)} frames a second, 99 % within ${percentile(gaps, 0.99).toFixed(0)} ms`;
+  return `${rate.toFixed(1)} frames a second, 99 % within ${percentile(gaps, 0.99).toFixed(0)} ms, ${((await busyMs()) / gaps.length).toFixed(1)} ms of the main thread each`;
 }
 
 /** The heap with its garbage, and what the tab's process has for itself, which is what a task manager shows. */

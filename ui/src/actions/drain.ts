@@ -29,6 +29,7 @@ export async function evict(pod: Stored<Pod>, signal: AbortSignal, onBlocked: (w
     metadata: { name, namespace },
     deleteOptions: { preconditions: { uid } },
   };
+  if (pod.metadata.deletionTimestamp) return;
   while (!signal.aborted) {
     try {
       await create(`${objectPath(PODS, pod)}/eviction`, eviction);
@@ -37,6 +38,8 @@ export async function evict(pod: Stored<Pod>, signal: AbortSignal, onBlocked: (w
       const error = toApiError(thrown);
       // The pod is gone, or another one has its name.
       if (error.code === 404 || error.code === 409) return;
+      // Its namespace is being deleted, which ends the pod too.
+      if (error.causes.some(({ reason }) => reason === "NamespaceTerminating")) return;
       if (error.code !== 429) throw error;
       onBlocked(error.causes[0]?.message ?? error.message);
     }

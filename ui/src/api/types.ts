@@ -31,6 +31,7 @@ export interface Row extends KubeObject {
 
 /** One cause of a refusal, often a field. */
 export interface StatusCause {
+  reason?: string;
   field?: string;
   message?: string;
 }

@@ -10,9 +10,11 @@ interface ButtonProps extends Omit<Aria.ButtonProps, "children" | "className"> {
 }
 
 /** A button. One with an icon alone needs an `aria-label`. */
-export function Button({ variant = "plain", icon: Icon, children, ...props }: ButtonProps) {
+export function Button({ variant = "plain", icon: Icon, isPending, children, ...props }: ButtonProps) {
+  // React Aria's own pending state leaves announcements behind that name a button which is gone.
+  const pending = isPending && { "aria-disabled": true, onPress: undefined };
   return (
-    <Aria.Button {...props} className={`button ${variant}${children ? "" : " icon-only"}`}>
+    <Aria.Button {...props} {...pending} className={`button ${variant}${children ? "" : " icon-only"}`}>
       {Icon && <Icon />}
       {children}
     </Aria.Button>

@@ -23,6 +23,8 @@ export interface TailState {
 export class Tail {
   readonly store = new Store<TailState>({ lines: [] });
   private readonly streams = new Map<string, { source: Source; abort: AbortController; error?: ApiError }>();
+  /** The time of each container's last line. A log is asked for by name, so two runs can answer with the same lines. */
+  private readonly lastTimes = new Map<string, string>();
   private added: LogLine[] = [];
   private nextId = 0;
   private timer?: ReturnType<typeof setTimeout>;
@@ -34,6 +36,9 @@ export class Tail {
       abort.abort();
       this.streams.delete(key);
       this.publishSoon();
+    }
+    for (const name of this.lastTimes.keys()) {
+      if (!sources.some((source) => containerName(source) === name)) this.lastTimes.delete(name);
     }
     for (const source of sources) {
       const stream = this.streams.get(source.key);
@@ -47,7 +52,8 @@ export class Tail {
     this.streams.set(source.key, stream);
     const { signal } = stream.abort;
     const { namespace, pod, container, previous } = source;
-    let last = "";
+    const name = containerName(source);
+    let last = this.lastTimes.get(name) ?? "";
     do {
       // `sinceTime` counts whole seconds, so a resumed stream repeats some lines.
       const seen = last;
@@ -56,6 +62,7 @@ export class Tail {
         const { time = last, text } = parseLine(raw);
         if (seen && time <= seen) return;
         last = time;
+        this.lastTimes.set(name, time);
         if (this.added.push({ id: this.nextId++, time, text, source }) >= LINES_MAX) this.publish();
         this.publishSoon();
       };
@@ -94,4 +101,8 @@ export class Tail {
       error: [...this.streams.values()].find(({ error }) => error)?.error,
     });
   }
+}
+
+function containerName({ namespace, pod, container }: Source): string {
+  return `${namespace}/${pod}/${container}`;
 }

@@ -1,14 +1,14 @@
 /** The first tab of an object: the server's columns, its metadata, and the cards that fit its kind. */
-import type { Event, Pod } from "kubernetes-types/core/v1";
+import type { Event } from "kubernetes-types/core/v1";
 import type { Condition } from "kubernetes-types/meta/v1";
 import { type ReactNode, useMemo } from "react";
 import { Link } from "wouter";
 import { nameSelector, type Selection, useTable } from "../api/hooks";
 import { listRoute, NODES, objectRoute, PODS, resourceId } from "../api/resources";
 import { podsOf } from "../api/selectors";
-import type { Stored } from "../api/types";
 import { ObjectCharts } from "../charts/ObjectCharts";
 import { Age, Card, ErrorNotice, Facts, Notice, SimpleTable, Status, type Tone } from "../components";
+import type { Pod } from "../diagnosis/objects";
 import { shownColumns } from "../lists/columns";
 import { Cell, ResourceTable } from "../lists/ResourceTable";
 import { Modules } from "../wasm/Modules";
@@ -40,7 +40,7 @@ export function SummaryTab(props: ObjectProps) {
       <ObjectCharts {...props} />
       {pods && <Pods selection={pods} />}
       <Containers {...props} />
-      {resourceId(resource) === "pods" && <Modules pods={[object as Stored<Pod>]} />}
+      {resourceId(resource) === "pods" && <Modules pods={[object as Pod]} />}
       <Ports {...props} />
       <Data {...props} />
       <Conditions conditions={(object as { status?: { conditions?: unknown } }).status?.conditions} />
