@@ -13,10 +13,13 @@ import { useEffect, useEffectEvent, useRef, useState } from "react";
 import { Status } from "../components";
 import { styleNonce } from "../csp";
 import { assistance } from "./assist";
+import { rangeOfField } from "./field";
 
 interface EditorProps {
   text: string;
   readOnly?: boolean;
+  /** The field at which the editor opens, such as `spec.replicas`. */
+  field?: string;
   onChange: (text: string) => void;
   /** Ctrl-S or Ctrl-Enter. */
   onSubmit: () => void;
@@ -30,7 +33,7 @@ const HIGHLIGHTS = HighlightStyle.define([
 ]);
 
 /** The editor, with its first problem in a line below it. */
-export function Editor({ text, readOnly = false, onChange, onSubmit }: EditorProps) {
+export function Editor({ text, readOnly = false, field, onChange, onSubmit }: EditorProps) {
   const host = useRef<HTMLDivElement>(null);
   const view = useRef<EditorView>(null);
   const [problem, setProblem] = useState("");
@@ -49,8 +52,9 @@ export function Editor({ text, readOnly = false, onChange, onSubmit }: EditorPro
       extensions: [extensions(readOnly, () => submit()), listener],
     });
     view.current = editor;
+    if (field) reveal(editor, field);
     return () => editor.destroy();
-  }, [readOnly]);
+  }, [readOnly, field]);
   useEffect(() => {
     if (view.current) replaceText(view.current, text);
   }, [text]);
@@ -93,6 +97,12 @@ function extensions(readOnly: boolean, submit: () => void): Extension {
     yaml(),
     syntaxHighlighting(HIGHLIGHTS),
   ];
+}
+
+function reveal(view: EditorView, field: string): void {
+  const [anchor, head] = rangeOfField(view.state.doc.toString(), field);
+  view.dispatch({ selection: { anchor, head }, effects: EditorView.scrollIntoView(anchor, { y: "center" }) });
+  view.focus();
 }
 
 /** Replaces only the part that differs, so that the cursor and the scroll position stay. */

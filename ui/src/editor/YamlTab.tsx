@@ -1,5 +1,6 @@
 /** An object as YAML. It follows the object until the user types; only what the user changed is sent. */
 import { useMemo, useState } from "react";
+import { useSearchParams } from "wouter";
 import { useCan } from "../api/access";
 import { useAction } from "../api/hooks";
 import { apiVersion, objectPath } from "../api/resources";
@@ -21,6 +22,7 @@ export default function YamlTab({ resource, object }: ObjectProps) {
   const { draft, text, edit, discard } = useDraft(uid, live);
   const mayPatch = useCan("patch", resource, { namespace, name });
   const [changes, setChanges] = useState<Change[]>();
+  const field = useSearchParams()[0].get("field") ?? undefined;
   const action = useAction();
   if (mayPatch === undefined) return <Loading />;
   const readOnly = !mayPatch || !resource.verbs.includes("patch");
@@ -34,7 +36,7 @@ export default function YamlTab({ resource, object }: ObjectProps) {
   };
   return (
     <>
-      <Editor text={text} readOnly={readOnly} onChange={edit} onSubmit={review} />
+      <Editor text={text} readOnly={readOnly} field={field} onChange={edit} onSubmit={review} />
       {draft && <ErrorNotice error={action.error} action="change this" />}
       <div className="row editor-actions">
         <span className="muted">

@@ -3,6 +3,7 @@ import "./logs.css";
 import type { Pod } from "kubernetes-types/core/v1";
 import { Download, ScrollText } from "lucide-react";
 import { useDeferredValue, useEffect, useMemo, useState } from "react";
+import { useSearchParams } from "wouter";
 import type { Stored } from "../api/types";
 import { Button, Empty, ErrorNotice, Notice, SearchField, Select, Toggle } from "../components";
 import { podContainers } from "../objects/pod";
@@ -16,8 +17,10 @@ const SOURCES_MAX = 24;
 
 /** The view. `name` is that of the file which a download makes. */
 export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: string }) {
-  const [container, setContainer] = useState("");
-  const [previous, setPrevious] = useState(false);
+  // A link may name what to begin with.
+  const [linked] = useSearchParams();
+  const [container, setContainer] = useState(linked.get("container") ?? "");
+  const [previous, setPrevious] = useState(linked.has("previous"));
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
   // While not following, the lines stand still.
