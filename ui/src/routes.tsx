@@ -10,9 +10,7 @@ import { ListPage } from "./lists/ListPage";
 const ObjectPage = lazy(() => import("./objects/ObjectPage"));
 const CreatePage = lazy(() => import("./editor/CreatePage"));
 const LogsPage = lazy(() => import("./logs/LogsPage"));
-const ApplicationPage = lazy(async () => ({
-  default: (await import("./applications/ApplicationPage")).ApplicationPage,
-}));
+const ApplicationPage = lazy(() => import("./applications/ApplicationPage"));
 
 /** The view of the current address. */
 export function Routes() {

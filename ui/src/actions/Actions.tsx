@@ -1,7 +1,7 @@
 /** What can be done to an object: as buttons, and in the palette. Only what the user may do is offered. */
 import "./actions.css";
 import { Ban, CircleCheck, History, type LucideIcon, RotateCw, Scaling, Trash2, Truck } from "lucide-react";
-import { type ComponentType, useMemo, useState } from "react";
+import { type ComponentType, type ReactNode, useMemo, useState } from "react";
 import { can } from "../api/access";
 import { useAsync } from "../api/hooks";
 import { resourceId } from "../api/resources";
@@ -63,8 +63,11 @@ const ACTIONS: Action[] = [
   },
 ];
 
-/** The buttons, and the dialog of the one that was pressed. */
-export function Actions(props: ObjectProps) {
+/** The buttons, and the dialog of the one that was pressed. `renderDelete` replaces the dialog that deletes. */
+export function Actions({
+  renderDelete,
+  ...props
+}: ObjectProps & { renderDelete?: (onClose: () => void) => ReactNode }) {
   const { resource, object } = props;
   const { name, namespace, uid } = object.metadata;
   const [open, setOpen] = useState<Action>();
@@ -80,6 +83,7 @@ export function Actions(props: ObjectProps) {
     [applicable, allowed, name],
   );
   useViewCommands(commands);
+  const close = () => setOpen(undefined);
   return (
     <div className="row object-actions">
       {commands.map(({ label, icon, run }) => (
@@ -87,7 +91,8 @@ export function Actions(props: ObjectProps) {
           {label}
         </Button>
       ))}
-      {open && <open.dialog {...props} onClose={() => setOpen(undefined)} />}
+      {open &&
+        (open.dialog === Delete && renderDelete ? renderDelete(close) : <open.dialog {...props} onClose={close} />)}
     </div>
   );
 }

@@ -8,11 +8,19 @@ import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../chart
 import { COUNT } from "../charts/units";
 import { type Numbers, useHistory } from "../charts/useHistory";
 import { Age, Badge, Card, Empty, ErrorNotice, Facts, Loading, Page } from "../components";
-import { referenceTo } from "../diagnosis/finding";
 import { Modules } from "../wasm/Modules";
 import { ScaleToZero } from "../wasm/ScaleToZero";
 import { Answer } from "./Answer";
-import { type Application, applicationKey, IDLE_TIME, podNameMatcher, type State, stateOf } from "./application";
+import { ApplicationActions } from "./ApplicationActions";
+import {
+  type Application,
+  applicationKey,
+  companionsOf,
+  IDLE_TIME,
+  podNameMatcher,
+  type State,
+  stateOf,
+} from "./application";
 import { AddressLink, ReferenceLink } from "./links";
 import { Pods } from "./Pods";
 import { Problems } from "./Problems";
@@ -20,7 +28,7 @@ import { routeSeries } from "./traffic";
 import { useSurvey } from "./useSurvey";
 
 /** The route `/applications/NAMESPACE/KIND/NAME`. */
-export function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
+export default function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
   const { namespace, name } = params;
   const key = applicationKey(params);
   const { applications, problems, loading, error } = useSurvey(namespace);
@@ -42,20 +50,24 @@ export function ApplicationPage({ params }: { params: { namespace: string; kind:
   const { object, workload, pods, routes, services } = application;
   const state = stateOf(application);
   const idleTime = workload?.metadata.annotations?.[IDLE_TIME];
+  const actions = (
+    <>
+      <RangeSelect />
+      <ApplicationActions application={application} neighbours={applications} />
+    </>
+  );
   const status = (
     <span role="status" aria-label="State">
       <Badge tone={state.tone}>{state.label}</Badge>
     </span>
   );
   return (
-    <Page key={key} title={name} parent={parent} status={status} actions={<RangeSelect />}>
+    <Page key={key} title={name} parent={parent} status={status} actions={actions}>
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
       <div className="columns">
         {services.length > 0 && <Addresses application={application} state={state} />}
-        <div className="stack">
-          {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
-          <Details application={application} state={state} />
-        </div>
+        {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
+        <Details application={application} state={state} />
       </div>
       <Charts application={application} numbers={numbers} hasRoutes={routes.length > 0} />
       <Modules pods={pods} />
@@ -84,8 +96,8 @@ function Addresses({ application, state }: { application: Application; state: St
 }
 
 function Details({ application, state }: { application: Application; state: State }) {
-  const { object, workload, template, services, routes, pods } = application;
-  const objects = [object, ...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
+  const { object, workload, template, pods } = application;
+  const objects = [object, ...companionsOf(application)];
   const images = template.spec.containers.map(({ name, image }) => (
     <div key={name} className="mono">
       {image}

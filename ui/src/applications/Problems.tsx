@@ -53,8 +53,9 @@ const Item = memo(
             {!detailed && others.length > 0 && <span className="muted">and {others.length} more</span>}
             {showNamespace && namespace && <span className="muted">in {namespace}</span>}
           </div>
-          <p>
-            {cause} <span className="muted">{advice}</span>{" "}
+          <p>{cause}</p>
+          <p className="muted">
+            {advice}{" "}
             {log && (
               <Link href={`${objectRoute(PODS, { namespace, name: log.pod }, "logs")}?${logQuery}`}>Open the log</Link>
             )}

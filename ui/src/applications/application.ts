@@ -1,7 +1,7 @@
 /** An application: a workload that nothing else owns, with its pods and with what leads to them. */
 
 import type { Tone } from "../components";
-import type { Finding, Origin, Reference } from "../diagnosis/finding";
+import { type Finding, type Origin, type Reference, referenceTo } from "../diagnosis/finding";
 import { conditionOf, type Pod, type PodTemplate, type Service, type Workload } from "../diagnosis/objects";
 import { isPodFinished, isPodReady } from "../diagnosis/workloads";
 
@@ -55,6 +55,11 @@ export function applicationRoute({
   return `/applications/${[namespace, kind, name].map(encodeURIComponent).join("/")}`;
 }
 
+/** Its Services, and then its routes. */
+export function companionsOf({ services, routes }: Application): Reference[] {
+  return [...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
+}
+
 /** How many pods it should have now. */
 export function desiredPods({ object, workload, pods }: Application): number {
   const live = () => pods.filter((pod) => !isPodFinished(pod) && !pod.metadata.deletionTimestamp).length;
@@ -94,7 +99,7 @@ export function stateOf(application: Application): State {
   if (ready === 0) return state("info", sleeps && pods.length < 2 && isRolledOut(application) ? "Waking" : "Starting");
   if (!isRolledOut(application)) return state("info", "Rolling out");
   if (ready < desired) return state("info", "Starting");
-  return state(findings.length > 0 ? "warn" : "ok", "Running");
+  return findings.length > 0 ? state("warn", "Troubled") : state("ok", "Running");
 }
 
 /** The letters of generated names. */

@@ -52,13 +52,15 @@ export function Chart({ title, unit, history, curves, note }: ChartProps) {
         <strong>{show(unit, main.values[index])}</strong>
         <span className="chart-notes">
           {note?.(index)}
-          {others.map(({ label, colour, values }) => (
-            <span
-              key={label}
-              className="chart-key"
-              data-colour={colour}
-            >{`${label} ${show(unit, values[index])}`}</span>
-          ))}
+          {others
+            .filter(({ values }) => typeof values[index] === "number")
+            .map(({ label, colour, values }) => (
+              <span
+                key={label}
+                className="chart-key"
+                data-colour={colour}
+              >{`${label} ${show(unit, values[index])}`}</span>
+            ))}
         </span>
       </figcaption>
       <div

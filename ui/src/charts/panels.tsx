@@ -48,6 +48,10 @@ export function TrafficCharts({ history, series }: Props) {
 
 /** Processor time and memory of some nodes, namespaces or pods together. `children` are further charts in the row. */
 export function UsageCharts({ history, series, children }: Props & { children?: ReactNode }) {
+  const bytes = history.sum(series, USAGE.bytes);
+  const running = history.count(series);
+  // An HTTP component has an instance, and so memory, only while it answers.
+  const note = (index: number) => (bytes[index] === 0 && running[index] ? "between requests" : undefined);
   return (
     <div className="charts">
       <Chart
@@ -56,12 +60,7 @@ export function UsageCharts({ history, series, children }: Props & { children?: 
         history={history}
         curves={[{ colour: "blue", values: history.sum(series, USAGE.cores) }]}
       />
-      <Chart
-        title="Memory"
-        unit={BYTES}
-        history={history}
-        curves={[{ colour: "violet", values: history.sum(series, USAGE.bytes) }]}
-      />
+      <Chart title="Memory" unit={BYTES} history={history} curves={[{ colour: "violet", values: bytes }]} note={note} />
       {children}
     </div>
   );

@@ -68,7 +68,11 @@ export function inSpec(
   field: string,
   text: Pick<Finding, "title" | "cause" | "advice" | "evidence">,
 ): Finding {
-  return { severity: "error", object: origin.object, field: field ? `${origin.path}.${field}` : origin.path, ...text };
+  const { object, path } = origin;
+  const isImmutable =
+    object.kind === "Job" || (object.kind === "Pod" && !/image$|^tolerations|^schedulingGates/.test(field));
+  const advice = isImmutable ? `${text.advice} To change this field, create the ${object.kind} anew.` : text.advice;
+  return { severity: "error", object, field: field ? `${path}.${field}` : path, ...text, advice };
 }
 
 /** The path of a container below the pod's spec. Admission may have added containers, so it is found by its name. */

@@ -15,7 +15,7 @@ const services = new Map([["shop/web", service({ ports: [{ name: "http", port: 8
 
 test.each([
   [{ app: "wbe" }, "Did you mean app=wbe?"],
-  [{ app: "database" }, "Select the labels of the pods that should answer."],
+  [{ app: "db" }, "Select the labels of the pods that should answer."],
 ])("a Service that selects nothing beside %j", (labels, advice) => {
   expect(diagnoseService(service({}), [], () => [labels])).toMatchObject([{ field: "spec.selector", advice }]);
 });

@@ -210,17 +210,23 @@ function nearestLabels(selector: Strings, candidates: Strings[]): string | undef
       text: labelText(Object.fromEntries(keys.map((key) => [key, labels[key] ?? ""]))),
       distance: keys.reduce((sum, key) => sum + editDistance(selector[key] ?? "", labels[key] ?? ""), 0),
     }));
-  return near.filter((it) => it.distance <= 2).sort((a, b) => a.distance - b.distance)[0]?.text;
+  // Two slips would turn any short name into any other.
+  const slipsMax = Object.values(selector).join("").length > 5 ? 2 : 1;
+  return near.filter((it) => it.distance <= slipsMax).sort((a, b) => a.distance - b.distance)[0]?.text;
 }
 
+/** Letters to add, remove, replace, or swap with their neighbour (optimal string alignment). */
 function editDistance(a: string, b: string): number {
-  let row = Array.from({ length: b.length + 1 }, (_, index) => index);
-  for (let i = 0; i < a.length; i++) {
-    const next = [i + 1];
-    for (let j = 0; j < b.length; j++) {
-      next.push(Math.min((row[j] ?? 0) + Number(a[i] !== b[j]), (row[j + 1] ?? 0) + 1, (next[j] ?? 0) + 1));
+  const rows = [Array.from({ length: b.length + 1 }, (_, index) => index)];
+  const at = (i: number, j: number) => rows[i]?.[j] ?? Number.POSITIVE_INFINITY;
+  for (let i = 1; i <= a.length; i++) {
+    const row = [i];
+    rows.push(row);
+    for (let j = 1; j <= b.length; j++) {
+      const isSwap = a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
+      const diagonal = isSwap ? Math.min(at(i - 1, j - 1), at(i - 2, j - 2)) : at(i - 1, j - 1);
+      row.push(Math.min(diagonal + Number(a[i - 1] !== b[j - 1]), at(i - 1, j) + 1, at(i, j - 1) + 1));
     }
-    row = next;
   }
-  return row[b.length] ?? 0;
+  return at(a.length, b.length);
 }

@@ -63,9 +63,11 @@ function shortage(filters: string, origin: Origin, context: Context): Obstacle |
   const { field, value } = largestDemand(origin.spec, resource);
   const sizes = [...context.nodes.values()].map((it) => it.status?.allocatable?.[resource] ?? "0");
   const largest = sizes.sort((a, b) => parseQuantity(b) - parseQuantity(a))[0];
-  const asked = `The pod requests ${value ? `${value} of ` : ""}${resource === "cpu" ? "CPU" : resource}`;
+  const amount = (quantity?: string) =>
+    resource === "cpu" ? `${parseQuantity(quantity)} CPU` : `${quantity} of ${resource}`;
+  const asked = `The pod requests ${value ? amount(value) : resource}`;
   return largest !== undefined && parseQuantity(largest) < parseQuantity(value)
-    ? [`${asked}, and the largest node has ${largest}.`, "Request less, or add a larger node.", field]
+    ? [`${asked}, and the largest node has ${amount(largest)}.`, "Request less, or add a larger node.", field]
     : [`${asked}, more than any node has left.`, "Request less, stop other pods, or add a node.", field];
 }
 

@@ -12,7 +12,7 @@ export function diagnoseClaim(claim: Claim, context: Context, scheduling = ""): 
     severity: "error",
     title: "Claim cannot be bound",
     cause: `The claim ${claim.metadata.name} ${why}.`,
-    advice: `${advice} An unbound claim cannot be edited: delete it and create it anew.`,
+    advice: `${advice} To change this field, create the claim anew.`,
     object: referenceTo("v1", "PersistentVolumeClaim", claim),
     field: `spec.${field}`,
     evidence: warning ?? (scheduling || undefined),

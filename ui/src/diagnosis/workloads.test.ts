@@ -168,7 +168,7 @@ describe("scheduling", () => {
     [
       "1 Insufficient cpu. no new claims",
       podSpec({ resources: { requests: { cpu: "500" } } }),
-      /500 of CPU, and the largest node has 2.*requests.cpu$/,
+      /500 CPU, and the largest node has 2 CPU.*requests.cpu$/,
     ],
     [
       "1 Insufficient cpu.",

@@ -129,15 +129,10 @@ function failedRequests(pod: Pod, origin: Origin, context: Context): Finding | u
     .find((it) => it.reason === "RequestsFailed" && context.now - timeOf(it) < FAILED_REQUESTS_MS);
   if (!event) return undefined;
   const container = /\{(.+)\}/.exec(event.involvedObject.fieldPath ?? "")?.[1] ?? "";
-  const isMemory = /memory/.test(event.message ?? "");
-  const finding = inSpec(
-    origin,
-    `${containerPath(origin.spec, container)}.${isMemory ? "resources.limits.memory" : "image"}`,
-    {
-      title: "Requests fail",
-      cause: sentence(event.message ?? ""),
-      advice: isMemory ? "Raise the limit, or make the program use less." : "Read the log, and correct the program.",
-    },
-  );
+  const finding = inSpec(origin, `${containerPath(origin.spec, container)}.image`, {
+    title: "Requests fail",
+    cause: `Requests to the container ${container} keep ending in a trap, a timeout or a lack of memory.`,
+    advice: "Its log says which.",
+  });
   return { ...finding, severity: "warning", log: { pod: pod.metadata.name, container, previous: false } };
 }

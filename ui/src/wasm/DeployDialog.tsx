@@ -21,7 +21,7 @@ const ISSUERS = [
 const DEFAULTS = { hosts: "", port: "", environment: "", args: "", replicas: "", idleTime: "", issuer: "" };
 
 /** Goes on to the application's page when its objects are applied. */
-export function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
+export default function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
   const namespace = useNamespace() || "default";
   const [, navigate] = useLocation();
   const [settings, setSettings] = useState<Settings>({ ...DEFAULTS, name: nameOf(file.name), namespace });

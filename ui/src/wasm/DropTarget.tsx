@@ -5,7 +5,7 @@ import { lazy, Suspense, useEffect, useState } from "react";
 import { Button } from "../components";
 import { Store, useStore } from "../store";
 
-const DeployDialog = lazy(async () => ({ default: (await import("./DeployDialog")).DeployDialog }));
+const DeployDialog = lazy(() => import("./DeployDialog"));
 const chosen = new Store<File | undefined>(undefined);
 
 /** The key of the application that was deployed last, until its page has asked it for an answer. */

@@ -38,7 +38,11 @@ export function Modules({ pods }: { pods: readonly Pod[] }) {
 function ModuleCard({ container, scope }: { container: RunningContainer; scope?: string }) {
   const { name, module, instances, coldStarts, warmStarts, memoryBytes, memoryPeakBytes, compilation } = container;
   const figures = [
-    ["Instances", COUNT.format(instances), scope ? `now, in ${scope}` : "now"],
+    [
+      "Instances",
+      COUNT.format(instances),
+      scope ? `now, in ${scope}` : isHttpHandler(module) ? "now; requests make them" : "now",
+    ],
     ["Cold starts", COUNT.format(coldStarts), "new instances"],
     ["Warm starts", COUNT.format(warmStarts), isHttpHandler(module) ? "instances used again" : "only HTTP components"],
     ["Memory", BYTES.format(memoryBytes), `peak ${BYTES.format(memoryPeakBytes)}${scope ? " in one" : ""}`],

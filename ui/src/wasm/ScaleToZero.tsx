@@ -26,7 +26,7 @@ export function ScaleToZero({ workload, state, idleTime }: { workload: Workload;
     .sort((a, b) => timeOf(b) - timeOf(a));
   const current = state.desired === 0 ? 0 : state.ready === 0 ? 1 : 2;
   const phases = [
-    { Icon: Moon, title: "Asleep", text: "No pod; the address stays" },
+    { Icon: Moon, title: "Asleep", text: "No pod runs" },
     { Icon: Sunrise, title: "Waking", text: "Requests wait for a pod" },
     { Icon: Activity, title: "Serving", text: `Until ${idleTime} without load` },
   ];
@@ -42,16 +42,19 @@ export function ScaleToZero({ workload, state, idleTime }: { workload: Workload;
         ))}
       </ol>
       <ul className="steps" aria-label="Last steps">
-        {steps.slice(0, STEPS_SHOWN).map(({ metadata, reason = "", message, lastTimestamp, eventTime, count = 1 }) => (
-          <li key={metadata.uid}>
-            <span>
-              {STEPS[reason]} <span className="muted">{count > 1 ? `${message} (${count} times)` : message}</span>
-            </span>
-            <span className="muted">
-              <Age time={lastTimestamp ?? eventTime} /> ago
-            </span>
-          </li>
-        ))}
+        {steps
+          .slice(0, STEPS_SHOWN)
+          .map(({ metadata, reason = "", message = "", lastTimestamp, eventTime, count = 1 }) => (
+            <li key={metadata.uid}>
+              <span>
+                {STEPS[reason]}
+                <span className="muted">{` · ${message.replace(/^New size: (\d+); reason: (.*)/, "to $1, $2")}${count > 1 ? ` (${count} times)` : ""}`}</span>
+              </span>
+              <span className="muted">
+                <Age time={lastTimestamp ?? eventTime} /> ago
+              </span>
+            </li>
+          ))}
       </ul>
     </Card>
   );

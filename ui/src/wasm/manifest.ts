@@ -46,7 +46,9 @@ export function mistakesOf(settings: Settings): Partial<Record<keyof Settings, s
       "A port is from 1 to 65535.",
     ),
     environment: unless(!badVariable, `Write “${badVariable}” as NAME=VALUE.`),
-    replicas: unless(/^\d{0,9}$/.test(replicas), "This is no number of pods."),
+    replicas: idleTime
+      ? unless(!replicas, "Load decides where it scales to zero.")
+      : unless(/^\d{0,9}$/.test(replicas), "This is no number of pods."),
     idleTime: unless(!idleTime || duration(idleTime), "Write it as 30s, 5m or 1h30m."),
   };
 }

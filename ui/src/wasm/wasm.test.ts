@@ -54,7 +54,7 @@ const GOOD: Settings = {
   port: "",
   environment: "A=b=c\n",
   args: "",
-  replicas: "0",
+  replicas: "",
   idleTime: "1h30m",
   issuer: "",
 };
@@ -65,7 +65,7 @@ test.each([
   { hosts: "http://a" },
   { port: "70000" },
   { environment: "=x" },
-  { replicas: "-1" },
+  { replicas: "2" },
   { idleTime: "5" },
 ])("the mistake in %j", (change) => {
   const mistakes = Object.entries(mistakesOf({ ...GOOD, ...change })).filter(([, message]) => message);
