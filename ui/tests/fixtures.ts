@@ -9,6 +9,9 @@ import { Cluster } from "./cluster";
 
 export { expect };
 
+/** A pod can go while the request for its numbers is under way. */
+const POD_HAS_GONE = /status of 404 .*\/pods\/[^/]+\/modules\)$/;
+
 interface Fixtures {
   /** A new, empty namespace. */
   namespace: string;
@@ -37,7 +40,7 @@ export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Clu
     await cluster.api("DELETE", `/api/v1/namespaces/${name}`);
   },
   // biome-ignore lint/correctness/noEmptyPattern: Playwright reads a fixture's needs from this pattern
-  expectedErrors: async ({}, use) => use([]),
+  expectedErrors: async ({}, use) => use([POD_HAS_GONE]),
   // The page depends on the namespace so that it is closed before that is deleted.
   page: async ({ page, cluster, expectedErrors, namespace: _ }, use) => {
     const errors: string[] = [];

@@ -1,0 +1,123 @@
+/** Deploying as `coracle run` does, traffic in numbers, scaling to zero, and all of it with rights to one namespace. */
+import { NEEDY_MODULE } from "./faults";
+import { expect, expectAccessible, test } from "./fixtures";
+import { drop, HELLO, visit } from "./modules";
+
+test("a dropped module becomes the objects of `coracle run`, for a user of one namespace", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+}) => {
+  const rbac = "apiVersion: rbac.authorization.k8s.io/v1";
+  const binding = (kind: string, name: string) =>
+    `{${rbac}, kind: RoleBinding, metadata: {name: ${name}}, roleRef: {kind: ${kind}, name: ${name}}, subjects: [{kind: User, name: alice}]}`;
+  const rules = "[{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [get, update]}]";
+  const role = `{${rbac}, kind: Role, metadata: {name: images}, rules: ${rules}}`;
+  await cluster.apply([role, binding("Role", "images"), binding("ClusterRole", "edit")].join("\n---\n"), namespace);
+  await open("/", { token: cluster.tokens.alice });
+  await expect(page.getByText(`Nothing runs in ${namespace} yet`)).toBeVisible();
+
+  const applied: unknown[] = [];
+  page.on("request", (request) => {
+    if (request.url().endsWith("?fieldManager=coracle-run&force=true")) applied.push(request.postDataJSON());
+  });
+  const expectObjectsOf = async (flags: string) => {
+    const printed = await cluster.run(
+      "run",
+      HELLO,
+      "--dry-run=client",
+      "-o",
+      "json",
+      "-n",
+      namespace,
+      ...flags.split(" "),
+    );
+    expect(applied.splice(0)).toEqual(JSON.parse(printed).items);
+  };
+
+  const dialog = await drop(page, "hello.wasm");
+  const host = `${namespace}.localhost`;
+  await dialog.getByText("Port, scaling").click();
+  const typed = {
+    Host: `${host}, b.${host}`,
+    Environment: "A=b=c\nD=",
+    Port: "81",
+    "Scale to zero after": "90m",
+    Arguments: "-v\nx",
+  };
+  for (const [name, text] of Object.entries(typed)) await dialog.getByRole("textbox", { name, exact: true }).fill(text);
+  await dialog.getByLabel("Certificate from").selectOption("cluster");
+  await dialog.getByRole("button", { name: "Deploy" }).click();
+  await expect(page.getByRole("status", { name: "Answer" })).toContainText("Hello from hello-");
+  await expect(page.getByRole("link", { name: `b.${host}` })).toHaveAttribute("href", /^https:/);
+  await expectObjectsOf(
+    `--host ${host} --host b.${host} -e A=b=c -e D= --port 81 --scale-to-zero 90m --issuer cluster -- -v x`,
+  );
+
+  await expect(await drop(page, "hello.wasm")).toContainText("This replaces the hello that runs");
+  await dialog.getByText("Port, scaling").click();
+  await dialog.getByRole("textbox", { name: "Host" }).fill(host);
+  await dialog.getByRole("textbox", { name: "Pods" }).fill("3");
+  await dialog.getByRole("button", { name: "Deploy" }).click();
+  await expect(dialog).toHaveCount(0);
+  await expect(page.getByRole("region", { name: "Module of hello" })).toContainText("in 3 pods");
+  await expectObjectsOf(`--host ${host} --replicas 3`);
+});
+
+test("what cannot be deployed is said before anything is made", async ({ page, open, cluster, namespace }) => {
+  await cluster.api("POST", `/api/v1/namespaces/${namespace}/services`, {
+    metadata: { name: "needy" },
+    spec: { ports: [{ port: 80 }] },
+  });
+  await open("/");
+  await expect(await drop(page, "notes.wasm", Buffer.from("text"))).toContainText(
+    "notes.wasm is not a WebAssembly module.",
+  );
+  await page.getByRole("button", { name: "Close" }).click();
+  const dialog = await drop(page, "needy.wasm", NEEDY_MODULE);
+  await expect(dialog).toContainText(/does not offer.*env\.missing/);
+  await dialog.getByRole("button", { name: "Deploy" }).click();
+  await expect(dialog.getByRole("alert")).toContainText("There is a Service needy");
+  expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
+});
+
+test("an application sleeps, wakes, and its traffic becomes charts", async ({ page, open, cluster, namespace }) => {
+  const flags = `-n ${namespace} --host ${namespace}.localhost --scale-to-zero 1s`.split(" ");
+  const url = /http:\S+/.exec(await cluster.run("run", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
+  await open(`/applications/${namespace}/Deployment/hello`);
+  const phase = page.getByRole("region", { name: "Scale to zero" }).locator("[aria-current]");
+  await expect(phase).toContainText("Asleep");
+
+  let isBusy = true;
+  const load = (async () => {
+    while (isBusy)
+      for (const path of ["", "trap"]) await visit(cluster, url + path).then(() => page.waitForTimeout(50));
+  })();
+  try {
+    await expect(phase).toContainText("Serving");
+    await expect(page.getByRole("list", { name: "Last steps" })).toContainText("Woke up");
+    const headline = (name: string) => page.getByRole("figure", { name, exact: true }).locator("strong");
+    for (const name of ["Requests", "Errors (5xx)", "Latency", "Running pods"])
+      await expect(headline(name)).toHaveText(/[1-9]/);
+    await page.getByRole("slider", { name: "Requests over time" }).press("Home");
+    await expect(page.getByRole("figure", { name: "Requests", exact: true })).not.toContainText("now");
+    await page.getByRole("main").getByRole("link", { name: "Applications" }).click();
+    await expect(page.getByRole("row", { name: /^hello/ })).toContainText(/[1-9].*\/s.*[1-9].*%.* m?s/);
+    await expect(page.getByRole("region", { name: "Left on the nodes" })).toContainText(/Memory.* of .*iB/);
+    for (const [route, title] of [
+      [`ingresses.networking.k8s.io/${namespace}/hello`, "Requests"],
+      [`namespaces/-/${namespace}`, "CPU"],
+      ["nodes/-/node-1", "Memory"],
+    ] as const) {
+      await page.goto(`${cluster.origin}/ui/r/${route}`);
+      await expect(headline(title)).toHaveText(/[1-9]/);
+    }
+    await page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
+  } finally {
+    isBusy = false;
+    await load;
+  }
+  await expect(page.getByRole("row", { name: /^hello/ })).toContainText("Asleep");
+  await expectAccessible(page);
+});

@@ -1,0 +1,119 @@
+/** Twelve faults, put into a namespace of a real cluster. */
+import { once } from "node:events";
+import { createServer } from "node:https";
+import type { AddressInfo } from "node:net";
+import { json } from "node:stream/consumers";
+import { expect } from "@playwright/test";
+import { selfSigned } from "./certificate";
+import type { Cluster } from "./cluster";
+
+const SAMPLES = "coracle.local/samples";
+const DAY_MS = 86_400_000;
+
+/** A module whose `_start` does nothing, and which imports `env.missing`. */
+export const NEEDY_MODULE = Buffer.from(
+  "\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x0f\x01\x03env\x07missing\0\0\x03\x02\x01\0\x07\x0a\x01\x06_start\0\x01\x0a\x04\x01\x02\0\x0b",
+  "latin1",
+);
+
+/** A Deployment of the sample `hello`, with further fields of its container and of its pod. */
+export function deployment(name: string, container: object = {}, pod: object = {}): object {
+  const labels = { app: name };
+  const spec = { containers: [{ name: "app", image: `${SAMPLES}/hello`, ...container }], ...pod };
+  return manifest("apps/v1", "Deployment", name, {
+    spec: { selector: { matchLabels: labels }, template: { metadata: { labels }, spec } },
+  });
+}
+
+/** Puts all twelve in. The result ends the webhook. */
+export async function putFaults(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
+  const apply = (...objects: object[]) =>
+    cluster.apply(objects.map((object) => JSON.stringify(object)).join("\n---\n"), namespace);
+  const stopWebhook = await startWebhook(cluster, namespace);
+  // The quota counts only pods of a priority class, so the other faults stay clear of it.
+  const scopeSelector = { matchExpressions: [{ scopeName: "PriorityClass", operator: "Exists" }] };
+  await apply(
+    manifest("scheduling.k8s.io/v1", "PriorityClass", "counted", { value: 0 }),
+    manifest("v1", "ResourceQuota", "small", { spec: { hard: { "requests.memory": "10Mi" }, scopeSelector } }),
+  );
+  const pushed = await fetch(`${cluster.origin}/ui/api/namespaces/${namespace}/modules/needy`, {
+    method: "PUT",
+    headers: { Authorization: `Bearer ${cluster.tokens.admin}` },
+    body: NEEDY_MODULE,
+  });
+  const ended = selfSigned(new Date("2020-01-01"), new Date("2021-02-03"));
+  const backend = { service: { name: "shop", port: { number: 80 } } };
+  await apply(
+    deployment("typo", { image: `coracle.local/${namespace}/nothing:v1` }),
+    deployment("needy", { image: (await pushed.json()).image }),
+    deployment("crasher", { image: `${SAMPLES}/crash` }),
+    deployment("glutton", { image: `${SAMPLES}/memhog`, resources: { limits: { memory: "16Mi" } } }),
+    deployment("unready", {
+      ports: [{ containerPort: 8080 }],
+      readinessProbe: { httpGet: { port: 9090 }, periodSeconds: 1 },
+    }),
+    deployment("giant", { resources: { requests: { cpu: "5000" } } }),
+    deployment("greedy", { resources: { requests: { memory: "64Mi" } } }, { priorityClassName: "counted" }),
+    manifest("v1", "Service", "lonely", { spec: { selector: { app: "shpo" }, ports: [{ port: 80 }] } }),
+    deployment("secretive", {
+      env: [{ name: "PASSWORD", valueFrom: { secretKeyRef: { name: "db", key: "password" } } }],
+    }),
+    manifest("v1", "PersistentVolumeClaim", "data", {
+      spec: { storageClassName: "fast", accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
+    }),
+    deployment("keeper", {}, { volumes: [{ name: "data", persistentVolumeClaim: { claimName: "data" } }] }),
+    deployment("unowned"),
+    deployment("shop"),
+    manifest("v1", "Service", "shop", { spec: { selector: { app: "shop" }, ports: [{ port: 80, targetPort: 8080 }] } }),
+    manifest("v1", "Secret", "shop-tls", {
+      type: "kubernetes.io/tls",
+      stringData: { "tls.crt": ended.cert, "tls.key": ended.key },
+    }),
+    manifest("networking.k8s.io/v1", "Ingress", "shop", {
+      spec: {
+        tls: [{ hosts: ["shop.localhost"], secretName: "shop-tls" }],
+        rules: [{ host: "shop.localhost", http: { paths: [{ path: "/", pathType: "Prefix", backend }] } }],
+      },
+    }),
+  );
+  return stopWebhook;
+}
+
+function manifest(apiVersion: string, kind: string, name: string, fields: object): object {
+  return { apiVersion, kind, metadata: { name }, ...fields };
+}
+
+/** Refuses the pods of the application `unowned`, and is in force when this returns. */
+async function startWebhook(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
+  const identity = selfSigned(new Date(Date.now() - DAY_MS), new Date(Date.now() + DAY_MS));
+  const server = createServer(identity, async (request, response) => {
+    const {
+      apiVersion,
+      kind,
+      request: asked,
+    } = (await json(request)) as { apiVersion: string; kind: string; request: { uid: string } };
+    const verdict = { uid: asked.uid, allowed: false, status: { message: "every pod needs the label owner" } };
+    response.setHeader("Content-Type", "application/json").end(JSON.stringify({ apiVersion, kind, response: verdict }));
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  const path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+  const webhook = {
+    name: "owners.example.com",
+    admissionReviewVersions: ["v1"],
+    sideEffects: "None",
+    clientConfig: { url: `https://127.0.0.1:${(server.address() as AddressInfo).port}`, caBundle: btoa(identity.cert) },
+    objectSelector: { matchLabels: { app: "unowned" } },
+    rules: [{ apiGroups: [""], apiVersions: ["v1"], operations: ["CREATE"], resources: ["pods"] }],
+  };
+  await cluster.api("POST", path, { metadata: { name: namespace }, webhooks: [webhook] });
+  const pod = {
+    metadata: { name: "trial", labels: { app: "unowned" } },
+    spec: { containers: [{ name: "app", image: "any" }] },
+  };
+  const trial = () => cluster.api("POST", `/api/v1/namespaces/${namespace}/pods?dryRun=All`, pod).catch(String);
+  await expect.poll(trial).toEqual(expect.stringContaining("denied the request"));
+  return async () => {
+    await cluster.api("DELETE", `${path}/${namespace}`);
+    server.close().closeAllConnections();
+  };
+}

@@ -1,0 +1,105 @@
+/** One person's way through the console, from signing in to deleting what they deployed. */
+import { confirm, expect, expectAccessible, test } from "./fixtures";
+import { drop, visit } from "./modules";
+
+test("sign in, drop a module, break it, mend it, roll back, exec, delete", async ({ page, cluster, namespace }) => {
+  const button = (name: string) => page.getByRole("main").getByRole("button", { name, exact: true });
+  const state = page.getByRole("status", { name: "State" });
+  const problems = page.getByRole("region", { name: "Needs attention" });
+  const firstView = () => page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
+  const openApplication = async () => {
+    await firstView();
+    await page.getByRole("table", { name: "Applications" }).getByRole("link", { name: "greeter", exact: true }).click();
+  };
+  const path = `/apis/apps/v1/namespaces/${namespace}/deployments/greeter`;
+  const container = async () => (await cluster.api("GET", path)).spec.template.spec.containers[0];
+  const change = (fields: object) => {
+    const spec = { template: { spec: { containers: [{ name: "greeter", ...fields }] } } };
+    return cluster.api("PATCH", path, { spec }, "application/strategic-merge-patch+json");
+  };
+
+  await test.step("sign in", async () => {
+    await page.goto(/http\S+/.exec(await cluster.run("ui", "--no-open"))?.[0] ?? "");
+    await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
+  });
+
+  await test.step("drop a module, and see it answer", async () => {
+    const dialog = await drop(page, "Greeter.wasm");
+    await expect(dialog.getByRole("list", { name: "What it may touch" })).toContainText("Environment");
+    await expect(dialog).toContainText(/Out of its reach:.*network/);
+    await dialog.getByLabel("Namespace").fill(namespace);
+    await dialog.getByRole("textbox", { name: "Host" }).fill(`${namespace}.localhost`);
+    await dialog.getByLabel("Environment").fill("HOSTNAME=the first version");
+    await expectAccessible(page);
+    await confirm(page, "Deploy");
+    await expect(state).toHaveText("Running");
+    await expect(page.getByRole("status", { name: "Answer" })).toContainText("Hello from the first version");
+    const url = await page.getByRole("link", { name: `${namespace}.localhost` }).getAttribute("href");
+    await expect.poll(() => visit(cluster, url ?? "")).toContain("Hello from the first version");
+    await expect(page.getByRole("region", { name: "Module of greeter" })).toContainText(/Cold starts[1-9]/);
+    await expectAccessible(page);
+  });
+
+  const { image } = await container();
+  await test.step("break it, and read why", async () => {
+    await change({ image: `${image}-typo`, env: [{ name: "HOSTNAME", value: "the second version" }] });
+    await expect(state).toHaveText("Degraded");
+    await firstView();
+    await expect(problems).toContainText(`The registry has no image ${image}-typo.`);
+  });
+
+  await test.step("mend the YAML", async () => {
+    await problems.getByRole("link", { name: /Deployment greeter/ }).click();
+    await expect(page.getByRole("textbox", { name: "YAML" })).toBeFocused();
+    // The link has selected the value that is wrong.
+    await page.keyboard.insertText(image);
+    await button("Review changes").click();
+    await confirm(page, "Apply");
+    await expect(page.getByText("greeter is changed.")).toBeVisible();
+    await openApplication();
+    await expectAnswer("the second version");
+    await expect(problems).toHaveCount(0);
+  });
+
+  await test.step("roll back", async () => {
+    await button("Roll back").click();
+    await page.getByLabel("To revision").selectOption("1");
+    await confirm(page, "Roll back");
+    await expect.poll(async () => (await container()).env[0].value).toBe("the first version");
+    await expectAnswer("the first version");
+  });
+
+  await test.step("exec", async () => {
+    await page.getByRole("link", { name: "Terminal" }).click();
+    // A component that only serves HTTP has no command, so a shell comes in a container of its own.
+    await button("Debug").click();
+    await page.getByRole("dialog").locator("[type=submit]").click();
+    await expect(page.locator(".xterm")).toContainText(/[#$] /);
+    await page.locator(".xterm").click();
+    await page.keyboard.type("echo $((6 * 7))th\n");
+    await expect(page.locator(".xterm")).toContainText("42th");
+  });
+
+  await test.step("delete", async () => {
+    await openApplication();
+    await button("Delete").click();
+    await expect(page.getByRole("checkbox", { name: "Ingress greeter" })).toBeChecked();
+    await confirm(page, "Delete");
+    await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
+    await expect(page.getByRole("link", { name: "greeter", exact: true })).toHaveCount(0);
+    for (const list of ["/api/v1/*/services", "/apis/networking.k8s.io/v1/*/ingresses"]) {
+      expect((await cluster.api("GET", list.replace("*", `namespaces/${namespace}`))).items).toEqual([]);
+    }
+  });
+
+  /** Waits until one pod is left, which is of this version, and asks it. */
+  async function expectAnswer(version: string) {
+    const versions = async () =>
+      JSON.stringify(await cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`)).match(/the \w+ version/g);
+    await expect.poll(versions).toEqual([version]);
+    await expect(page.getByRole("link", { name: "Terminal" })).toHaveCount(1);
+    await expect(state).toHaveText("Running");
+    await button("GET").click();
+    await expect(page.getByRole("status", { name: "Answer" })).toContainText(`Hello from ${version}`);
+  }
+});

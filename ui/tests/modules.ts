@@ -1,0 +1,34 @@
+/** Dropping a module on the console, and asking the gateway for it. */
+import { readFileSync } from "node:fs";
+import { get, type IncomingMessage } from "node:http";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import type { Locator, Page } from "@playwright/test";
+import type { Cluster } from "./cluster";
+
+/** The sample that answers with the name of its pod. */
+export const HELLO = join(import.meta.dirname, "../../wasm-samples/prebuilt/hello.wasm");
+
+/** Drags a file over the page and lets it go. Returns the dialog that this opens. */
+export async function drop(page: Page, name: string, bytes: Buffer = readFileSync(HELLO)): Promise<Locator> {
+  const dataTransfer = await page.evaluateHandle(
+    ({ name, base64 }) => {
+      const transfer = new DataTransfer();
+      transfer.items.add(new File([Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0))], name));
+      return transfer;
+    },
+    { name, base64: bytes.toString("base64") },
+  );
+  const target = page.getByRole("heading", { level: 1 });
+  await target.dispatchEvent("dragenter", { dataTransfer });
+  await page.getByText("Drop a .wasm file to deploy it").waitFor();
+  await target.dispatchEvent("drop", { dataTransfer });
+  return page.getByRole("dialog", { name: `Deploy ${name}` });
+}
+
+/** What the gateway of the cluster's node answers for a URL. */
+export async function visit(cluster: Cluster, url: string): Promise<string> {
+  const { host, port, pathname: path } = new URL(url);
+  const options = { host: cluster.report.nodeIPs[0], port, path, headers: { host }, agent: false };
+  return text(await new Promise<IncomingMessage>((resolve, reject) => get(options, resolve).on("error", reject)));
+}
