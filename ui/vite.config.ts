@@ -22,7 +22,8 @@ export default defineConfig({
     assetsInlineLimit: 0,
     license: { fileName: LICENSES },
     modulePreload: { polyfill: false },
-    chunkSizeWarningLimit: 600,
+    // Importing one component must not load the others.
+    rolldownOptions: { treeshake: { moduleSideEffects: [{ test: /src\/components\/.*\.tsx?$/, sideEffects: false }] } },
     reportCompressedSize: false,
   },
   test: { include: ["src/**/*.test.ts"] },

@@ -1,12 +1,13 @@
 /** The console as a whole: sign-in, or the shell around the current route. */
 import { Router } from "wouter";
-import { Loading } from "./components";
+import { deferred, Loading } from "./components";
 import { Routes } from "./routes";
-import { SignIn } from "./session/SignIn";
 import { attempt } from "./session/session";
 import { token } from "./session/token";
 import { Shell } from "./shell/Shell";
 import { useStore } from "./store";
+
+const SignIn = deferred(() => import("./session/SignIn"));
 
 /** The root component. */
 export function App() {

@@ -1,5 +1,8 @@
 /** Starts the console. */
 import "./styles/theme.css";
+import "./components/controls.css";
+import "./components/layout.css";
+import "./components/overlays.css";
 import { createRoot } from "react-dom/client";
 import { App } from "./App";
 import { signInFromAddress } from "./session/session";

@@ -1,16 +1,15 @@
 /** Every route of the console, below `/ui`. Views that the first one does not need are loaded when asked for. */
 import { Compass } from "lucide-react";
-import { lazy } from "react";
 import { Route, Switch } from "wouter";
 import { Overview } from "./applications/Overview";
-import { Empty, Page } from "./components";
+import { deferred, Empty, Page } from "./components";
 import { KindsPage } from "./lists/KindsPage";
 import { ListPage } from "./lists/ListPage";
 
-const ObjectPage = lazy(() => import("./objects/ObjectPage"));
-const CreatePage = lazy(() => import("./editor/CreatePage"));
-const LogsPage = lazy(() => import("./logs/LogsPage"));
-const ApplicationPage = lazy(() => import("./applications/ApplicationPage"));
+const ObjectPage = deferred(() => import("./objects/ObjectPage"));
+const CreatePage = deferred(() => import("./editor/CreatePage"));
+const LogsPage = deferred(() => import("./logs/LogsPage"));
+const ApplicationPage = deferred(() => import("./applications/ApplicationPage"));
 
 /** The view of the current address. */
 export function Routes() {

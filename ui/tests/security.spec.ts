@@ -87,7 +87,7 @@ test("another site can neither act for a signed-in user nor frame the console", 
   context,
 }) => {
   await open("/r/configmaps");
-  await expect(page.getByRole("button", { name: "Signed in as admin" })).toBeVisible();
+  await expect(page.getByText("Signed in as admin")).toBeVisible();
   expect(await context.cookies()).toEqual([]);
   // Another port of the same host: the hardest case, since it counts as the same site.
   const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<body>")).listen(

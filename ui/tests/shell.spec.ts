@@ -6,7 +6,7 @@ import { web } from "./manifests";
 test("a code signs in once, and signing out ends its token", async ({ page, cluster, expectedErrors }) => {
   const address = /http\S+#code=\S+/.exec(await cluster.run("ui", "--no-open"))?.[0] ?? "";
   await page.goto(address);
-  const user = page.getByRole("button", { name: /^Signed in as \w/ });
+  const user = page.getByText(/^Signed in as \w/);
   await expect(user).toBeVisible();
   expect(page.url()).not.toContain("code=");
   const headers = { Authorization: `Bearer ${await page.evaluate(() => sessionStorage.getItem("coracle.token"))}` };
@@ -14,8 +14,7 @@ test("a code signs in once, and signing out ends its token", async ({ page, clus
   expect(await status()).toBe(200);
 
   expectedErrors.push(/401/, /Authentication failed/);
-  await user.click();
-  await page.getByRole("menuitem", { name: "Sign out" }).click();
+  await page.getByRole("button", { name: "Sign out" }).click();
   await expect.poll(status).toBe(401);
   await page.goto(address);
   await expect(page.getByRole("alert")).toHaveText("This address was used already, or is too old.");
@@ -26,7 +25,7 @@ test("a code signs in once, and signing out ends its token", async ({ page, clus
   await expect(page.getByRole("alert")).toHaveText("The server does not accept this token.");
   await page.getByLabel("Token").fill(cluster.tokens.admin);
   await page.keyboard.press("Enter");
-  await expect(page.getByRole("button", { name: "Signed in as admin" })).toBeVisible();
+  await expect(page.getByText("Signed in as admin")).toBeVisible();
 });
 
 // The server's half, the exchange with a real issuer, has its own test.

@@ -1,16 +1,16 @@
 /** Back to an earlier template, as `kubectl rollout undo` does it, after a look at what that changes. */
 import type { Deployment } from "kubernetes-types/apps/v1";
-import { lazy, Suspense, useState } from "react";
+import { useState } from "react";
 import { patch } from "../api/client";
 import { useList } from "../api/hooks";
 import { CONTROLLER_REVISIONS, objectPath, REPLICA_SETS } from "../api/resources";
 import { podsOf } from "../api/selectors";
-import { ErrorNotice, formatAge, Loading, Select } from "../components";
+import { deferred, ErrorNotice, formatAge, Loading, Select } from "../components";
 import { type ActionProps, Confirm } from "./Confirm";
 import { type Revision, type RevisionHolder, revisionsOf } from "./revisions";
 import { isPaused, Paused } from "./workloads";
 
-const Diff = lazy(() => import("../editor/Diff"));
+const Diff = deferred(() => import("../editor/Diff"));
 
 /** Offers the earlier revisions, the last one first. */
 export function RollBack({ resource, object, onClose }: ActionProps) {
@@ -42,9 +42,8 @@ export function RollBack({ resource, object, onClose }: ActionProps) {
             onChange={setChosen}
             options={earlier.map((revision) => ({ id: String(revision.number), label: describe(revision) }))}
           />
-          <Suspense fallback={<Loading />}>
-            <Diff before={(object as Deployment).spec?.template} after={target.template} />
-          </Suspense>
+
+          <Diff before={(object as Deployment).spec?.template} after={target.template} />
         </>
       )}
       <Paused object={object} />

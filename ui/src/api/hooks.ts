@@ -75,7 +75,13 @@ export function useAction() {
 const LINGER_MS = 10_000;
 const EMPTY: Collection<never> = { ...LOADING, loading: false };
 
-const shared = new Map<string, { watch: Watch; readers: number; timer?: ReturnType<typeof setTimeout> }>();
+interface SharedWatch {
+  watch: Watch;
+  readers: number;
+  timer?: ReturnType<typeof setTimeout>;
+}
+
+const shared = new Map<string, SharedWatch>();
 
 // What one user has read is not shown to the next.
 token.subscribe(() => {
@@ -97,7 +103,9 @@ export function useWatches<T = KubeObject>(specs: WatchSpec[]): Collection<T>[] 
         };
       },
       get() {
-        const now = keys.map((key) => shared.get(key)?.watch.store.get() ?? LOADING);
+        // A view that is on its way out after signing out asks for nothing.
+        if (!token.get()) return last;
+        const now = keys.map((key) => entryFor(key).watch.store.get());
         if (now.some((collection, index) => collection !== last[index])) last = now;
         return last;
       },
@@ -121,19 +129,32 @@ function useWatch<T>(spec: WatchSpec | undefined): Collection<T> {
   return useWatches<T>(spec ? [spec] : [])[0] ?? EMPTY;
 }
 
+/** A watch starts as soon as a rendering asks for it, so that the request runs while the page is laid out. */
+function entryFor(key: string): SharedWatch {
+  let entry = shared.get(key);
+  if (!entry) {
+    entry = { watch: new Watch(JSON.parse(key)), readers: 0 };
+    shared.set(key, entry);
+    linger(key, entry);
+  }
+  return entry;
+}
+
 function acquire(key: string, listener: () => void): () => void {
-  const entry = shared.get(key) ?? { watch: new Watch(JSON.parse(key)), readers: 0 };
-  shared.set(key, entry);
+  const entry = entryFor(key);
   clearTimeout(entry.timer);
   entry.readers += 1;
   const unsubscribe = entry.watch.store.subscribe(listener);
   return () => {
     unsubscribe();
     entry.readers -= 1;
-    if (entry.readers > 0) return;
-    entry.timer = setTimeout(() => {
-      entry.watch.stop();
-      if (shared.get(key) === entry) shared.delete(key);
-    }, LINGER_MS);
+    if (entry.readers === 0) linger(key, entry);
   };
+}
+
+function linger(key: string, entry: SharedWatch): void {
+  entry.timer = setTimeout(() => {
+    entry.watch.stop();
+    if (shared.get(key) === entry) shared.delete(key);
+  }, LINGER_MS);
 }

@@ -40,6 +40,8 @@ export const disconnected = new Store(0);
 
 /** Objects in a page of a list: few enough to decode within a frame or two. */
 const PAGE_ITEMS = 500;
+/** Connections are opened after the listed objects have been painted. No change is missed by that. */
+const CONNECT_DELAY_MS = 150;
 const RETRY_MS_MIN = 250;
 const RETRY_MS_MAX = 8000;
 /** The time between two publications grows with the collection, within these bounds. */
@@ -92,7 +94,8 @@ export class Watch {
       try {
         if (!this.resourceVersion) await this.list();
         if (this.spec.listOnly) return;
-        await this.watch();
+        await pause(CONNECT_DELAY_MS);
+        if (!this.abort.signal.aborted) await this.watch();
         retryMs = RETRY_MS_MIN;
       } catch (thrown) {
         if (this.abort.signal.aborted) return;
@@ -104,7 +107,7 @@ export class Watch {
         if (isFinal) return;
         retryMs = Math.min(retryMs * 2, RETRY_MS_MAX);
       }
-      await new Promise((resolve) => setTimeout(resolve, retryMs * (0.5 + Math.random() / 2)));
+      await pause(retryMs * (0.5 + Math.random() / 2));
     }
   }
 
@@ -201,4 +204,8 @@ export function listOnce<T>(spec: WatchSpec): Promise<Collection<T>> {
 
 function key({ metadata }: KubeObject): string {
   return `${metadata.namespace ?? ""}/${metadata.name}`;
+}
+
+function pause(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
 }

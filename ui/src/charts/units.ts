@@ -1,4 +1,5 @@
 /** Numbers for people: three digits and a unit. */
+import { formatCount } from "../components/count";
 
 /** How to write a kind of number, and where an axis of it may end. */
 export interface Unit {
@@ -9,12 +10,11 @@ export interface Unit {
   binary?: boolean;
 }
 
-const digits = (value: number) =>
-  value >= 1000 ? Math.round(value).toLocaleString("en") : String(Number(value.toPrecision(3)));
+const digits = (value: number) => (value >= 1000 ? formatCount(value) : String(Number(value.toPrecision(3))));
 const small = (value: number) =>
   value > 0 && value < 0.01 ? "<0.01" : digits(value < 1 ? Number(value.toFixed(2)) : value);
 
-export const COUNT: Unit = { format: (value) => Math.round(value).toLocaleString("en"), axisMin: 2 };
+export const COUNT: Unit = { format: formatCount, axisMin: 2 };
 export const RATE: Unit = { format: (value) => `${small(value)}/s`, axisMin: 1 };
 export const SHARE: Unit = { format: (value) => `${small(value * 100)}%`, axisMin: 0.01 };
 export const SECONDS: Unit = {

@@ -1,74 +1,75 @@
-/** Buttons and fields. */
-import { Check, ChevronDown, type LucideIcon, Search } from "lucide-react";
-import type { ReactNode } from "react";
-import * as Aria from "react-aria-components";
+/** The controls of the first view. They are the browser's own elements, so that it need not wait for React Aria. */
+import { ChevronDown, type LucideIcon, Search } from "lucide-react";
+import type { ComponentProps, ReactNode } from "react";
 
-interface ButtonProps extends Omit<Aria.ButtonProps, "children" | "className"> {
+interface ButtonProps extends Omit<ComponentProps<"button">, "className" | "disabled" | "onClick"> {
   variant?: "plain" | "primary" | "danger" | "quiet";
   icon?: LucideIcon;
-  children?: ReactNode;
+  isDisabled?: boolean;
+  /** What it set off is under way: it keeps the focus, but cannot be pressed. */
+  isPending?: boolean;
+  onPress?: () => void;
 }
 
 /** A button. One with an icon alone needs an `aria-label`. */
-export function Button({ variant = "plain", icon: Icon, isPending, children, ...props }: ButtonProps) {
-  // React Aria's own pending state leaves announcements behind that name a button which is gone.
-  const pending = isPending && { "aria-disabled": true, onPress: undefined };
+export function Button({
+  variant = "plain",
+  icon: Icon,
+  isDisabled,
+  isPending,
+  onPress,
+  children,
+  ...props
+}: ButtonProps) {
   return (
-    <Aria.Button {...props} {...pending} className={`button ${variant}${children ? "" : " icon-only"}`}>
+    <button
+      type="button"
+      title={props["aria-label"]}
+      {...props}
+      className={`button ${variant}${children ? "" : " icon-only"}`}
+      disabled={isDisabled}
+      aria-disabled={isPending || undefined}
+      onClick={(event) => (isPending ? event.preventDefault() : onPress?.())}
+    >
       {Icon && <Icon />}
       {children}
-    </Aria.Button>
+    </button>
   );
 }
 
 /** A button that stays pressed. */
-export function Toggle({ children, ...props }: Aria.ToggleButtonProps & { children: ReactNode }) {
+export function Toggle(props: { isSelected: boolean; onChange: (isSelected: boolean) => void; children: ReactNode }) {
   return (
-    <Aria.ToggleButton {...props} className="button plain">
-      {children}
-    </Aria.ToggleButton>
-  );
-}
-
-interface TextFieldProps extends Aria.TextFieldProps {
-  label: string;
-  description?: ReactNode;
-  placeholder?: string;
-  multiline?: boolean;
-}
-
-/** A labelled field for text. */
-export function TextField({ label, description, placeholder, multiline, ...props }: TextFieldProps) {
-  const Input = multiline ? Aria.TextArea : Aria.Input;
-  return (
-    <Aria.TextField {...props} className="field">
-      <Aria.Label>{label}</Aria.Label>
-      <Input className="input" placeholder={placeholder} spellCheck={false} autoCapitalize="off" />
-      {description && <Aria.Text slot="description">{description}</Aria.Text>}
-      <Aria.FieldError className="field-error" />
-    </Aria.TextField>
+    <Button aria-pressed={props.isSelected} onPress={() => props.onChange(!props.isSelected)}>
+      {props.children}
+    </Button>
   );
 }
 
 /** A field that narrows what is shown. The key `/` moves the focus to it. */
-export function SearchField({ label, ...props }: Aria.SearchFieldProps & { label: string }) {
+export function SearchField({
+  label,
+  value,
+  onChange,
+}: {
+  label: string;
+  value: string;
+  onChange: (value: string) => void;
+}) {
   return (
-    <Aria.SearchField {...props} aria-label={label} className="search-field">
+    <div className="search-field">
       <Search />
-      <Aria.Input className="input" placeholder={label} spellCheck={false} />
-    </Aria.SearchField>
-  );
-}
-
-/** A checkbox with its label. */
-export function Checkbox({ children, ...props }: Aria.CheckboxProps & { children: ReactNode }) {
-  return (
-    <Aria.Checkbox {...props} className="checkbox">
-      <span className="checkbox-box">
-        <Check />
-      </span>
-      <span>{children}</span>
-    </Aria.Checkbox>
+      <input
+        className="input"
+        type="search"
+        aria-label={label}
+        placeholder={label}
+        spellCheck={false}
+        autoCapitalize="off"
+        value={value}
+        onChange={(event) => onChange(event.target.value)}
+      />
+    </div>
   );
 }
 

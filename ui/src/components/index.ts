@@ -1,10 +1,11 @@
-/** The design system: React Aria's behaviour with the console's look. Views import from here. */
-import "./controls.css";
-import "./layout.css";
-import "./overlays.css";
+/** The design system: views import from here. A module is loaded only with the views that use it. */
 
 export * from "./Age";
 export * from "./controls";
+export * from "./count";
+export * from "./Dialog";
+export * from "./deferred";
+export * from "./fields";
 export * from "./layout";
 export * from "./notices";
-export * from "./overlays";
+export * from "./toast";

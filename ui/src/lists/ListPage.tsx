@@ -6,7 +6,7 @@ import { useCan } from "../api/access";
 import type { DiscoveredResource } from "../api/discovery";
 import { useTable } from "../api/hooks";
 import { listRoute, resourceId } from "../api/resources";
-import { Badge, Empty, ErrorNotice, Loading, Page, SearchField, Toggle } from "../components";
+import { Badge, Empty, ErrorNotice, formatCount, Loading, Page, SearchField, Toggle } from "../components";
 import { useNamespace } from "../session/namespace";
 import { iconOf } from "../shell/navigation";
 import { filterRows, pluralTitle, shownColumns } from "./columns";
@@ -37,14 +37,12 @@ function List({ resource }: { resource: DiscoveredResource }) {
     resource.kind !== "Event";
   const title = pluralTitle(resource);
   const where = namespace === undefined ? "this cluster" : namespace || "all namespaces";
-  const total = table.items.length.toLocaleString("en");
+  const total = formatCount(table.items.length);
   return (
     <Page
       fill
       title={title}
-      status={
-        table.items.length > 0 && <Badge>{applied ? `${rows.length.toLocaleString("en")} of ${total}` : total}</Badge>
-      }
+      status={table.items.length > 0 && <Badge>{applied ? `${formatCount(rows.length)} of ${total}` : total}</Badge>}
       actions={
         mayCreate && (
           <Link className="button plain" href={`/create?resource=${resourceId(resource)}`}>

@@ -1,7 +1,6 @@
 /** The page of any object: its name and state, what can be done to it, and its tabs. */
 import "./objects.css";
 import { Ghost } from "lucide-react";
-import { Suspense } from "react";
 import { Link } from "wouter";
 import { Actions } from "../actions/Actions";
 import { json } from "../api/client";
@@ -77,7 +76,7 @@ function Loaded({ resource, address }: { resource: DiscoveredResource; address: 
           </Link>
         ))}
       </nav>
-      <Suspense fallback={<Loading />}>{current && <current.component {...props} />}</Suspense>
+      {current && <current.component {...props} />}
     </Page>
   );
 }

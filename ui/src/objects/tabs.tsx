@@ -1,9 +1,10 @@
 /** The tabs of an object's page. */
-import { type ComponentType, lazy } from "react";
+import type { ComponentType } from "react";
 import type { DiscoveredResource } from "../api/discovery";
 import { resourceId } from "../api/resources";
 import { podsOf } from "../api/selectors";
 import type { KubeObject } from "../api/types";
+import { deferred } from "../components";
 import { LogsTab } from "../logs/LogsTab";
 import { RelatedTab } from "../related/RelatedTab";
 import { EventsTab } from "./EventsTab";
@@ -42,11 +43,11 @@ export const TABS: Tab[] = [
   {
     id: "terminal",
     label: "Terminal",
-    component: lazy(() => import("../terminal/TerminalTab")),
+    component: deferred(() => import("../terminal/TerminalTab")),
     applies: is("pods"),
     fill: true,
   },
   { id: "events", label: "Events", component: EventsTab },
   { id: "related", label: "Related", component: RelatedTab },
-  { id: "yaml", label: "YAML", component: lazy(() => import("../editor/YamlTab")), fill: true },
+  { id: "yaml", label: "YAML", component: deferred(() => import("../editor/YamlTab")), fill: true },
 ];

@@ -9,7 +9,7 @@ import { useStore } from "../store";
 import { attempt, signInWithToken, startOidc } from "./session";
 
 /** Offers the ways to sign in that the server has. */
-export function SignIn() {
+export default function SignIn() {
   const { error } = useStore(attempt);
   const [pasted, setPasted] = useState("");
   const config = useAsync("config", (signal) => json<{ oidc: boolean }>("/ui/api/config", { signal })).value;

@@ -183,7 +183,7 @@ function Options({ commands, active, onPoint, onChoose }: OptionsProps) {
           onPointerMove={() => onPoint(index)}
           onClick={() => onChoose(command)}
         >
-          {command.icon && <command.icon />}
+          <command.icon />
           <span className="truncate">{command.label}</span>
           <span className="palette-detail truncate">{command.detail}</span>
         </div>

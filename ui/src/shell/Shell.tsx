@@ -1,28 +1,33 @@
 /** What surrounds every view: the sidebar, the keys that work everywhere, and what holds for the whole cluster. */
 import "./shell.css";
 import { Menu as MenuIcon, Search } from "lucide-react";
-import { type ReactNode, Suspense, useEffect, useRef, useState } from "react";
-import * as Aria from "react-aria-components";
+import { type ReactNode, useEffect, useRef, useState } from "react";
 import { useLocation } from "wouter";
 import { useCan } from "../api/access";
 import { refreshDiscovery } from "../api/discovery";
 import { PODS } from "../api/resources";
 import { disconnected } from "../api/watch";
-import { Button, Loading, Notice, Toaster } from "../components";
+import { Button, deferred, Notice, Toaster } from "../components";
 import { useNamespace } from "../session/namespace";
 import { useStore } from "../store";
 import { DropTarget } from "../wasm/DropTarget";
 import { ErrorBoundary } from "./ErrorBoundary";
-import { NamespacePicker, Palette } from "./Palette";
 import { Brand, type Overlay, Sidebar } from "./Sidebar";
+
+const Overlays = deferred(() => import("./Overlays"), null);
+/** Their code is fetched once the first view is up, so that no key is lost when the palette opens. */
+const PRELOAD_MS = 800;
 
 /** The frame around `children`. */
 export function Shell({ children }: { children: ReactNode }) {
   const [overlay, setOverlay] = useState<Overlay>();
-  const close = () => setOverlay(undefined);
   const [location] = useLocation();
   const main = useRef<HTMLElement>(null);
-  useEffect(() => void refreshDiscovery(), []);
+  useEffect(() => {
+    void refreshDiscovery();
+    const timer = setTimeout(Overlays.preload, PRELOAD_MS);
+    return () => clearTimeout(timer);
+  }, []);
   useShortcuts(setOverlay);
   // biome-ignore lint/correctness/useExhaustiveDependencies: each new view starts at its top
   useEffect(() => {
@@ -46,20 +51,10 @@ export function Shell({ children }: { children: ReactNode }) {
       <div className="content">
         <Banners onChooseNamespace={() => setOverlay("namespace")} />
         <main ref={main} tabIndex={0}>
-          <ErrorBoundary location={location}>
-            <Suspense fallback={<Loading />}>{children}</Suspense>
-          </ErrorBoundary>
+          <ErrorBoundary location={location}>{children}</ErrorBoundary>
         </main>
       </div>
-      {overlay === "palette" && <Palette onClose={close} />}
-      {overlay === "namespace" && <NamespacePicker onClose={close} />}
-      <Aria.ModalOverlay className="scrim" isOpen={overlay === "drawer"} isDismissable onOpenChange={close}>
-        <Aria.Modal className="drawer">
-          <Aria.Dialog aria-label="Navigation">
-            <Sidebar onOverlay={setOverlay} />
-          </Aria.Dialog>
-        </Aria.Modal>
-      </Aria.ModalOverlay>
+      {overlay && <Overlays overlay={overlay} onOverlay={setOverlay} />}
       <DropTarget />
       <Toaster />
     </div>

@@ -1,14 +1,13 @@
 /** The namespace, the search, the destinations and the user. */
 import { ChevronsUpDown, CircleUser, FolderOpen, LogOut, Search } from "lucide-react";
-import * as Aria from "react-aria-components";
 import { Link, useLocation } from "wouter";
 import { useAsync } from "../api/hooks";
-import { Menu } from "../components";
+import { Button } from "../components";
 import { useNamespace } from "../session/namespace";
 import { signOut, userName } from "../session/session";
 import logo from "./logo.svg";
 import { NAVIGATION } from "./navigation";
-import { THEME_COMMANDS } from "./theme";
+import { useThemeSwitch } from "./theme";
 
 /** What can lie above the page. */
 export type Overlay = "palette" | "namespace" | "drawer" | undefined;
@@ -27,24 +26,26 @@ export function Brand() {
 export function Sidebar({ onOverlay }: { onOverlay: (overlay: Overlay) => void }) {
   const [location] = useLocation();
   const namespace = useNamespace() || "All namespaces";
+  const theme = useThemeSwitch();
   const user = useAsync("user", userName).value ?? "…";
   return (
     <div className="sidebar">
       <Brand />
-      <Aria.Button
+      <button
+        type="button"
         className="sidebar-entry namespace"
         aria-label={`Namespace: ${namespace}`}
-        onPress={() => onOverlay("namespace")}
+        onClick={() => onOverlay("namespace")}
       >
         <FolderOpen />
         <span className="truncate">{namespace}</span>
         <ChevronsUpDown />
-      </Aria.Button>
-      <Aria.Button className="sidebar-entry" onPress={() => onOverlay("palette")}>
+      </button>
+      <button type="button" className="sidebar-entry" onClick={() => onOverlay("palette")}>
         <Search />
         <span>Search</span>
         <kbd>{/Mac|iP/.test(navigator.platform) ? "⌘ K" : "Ctrl K"}</kbd>
-      </Aria.Button>
+      </button>
       <nav aria-label="Main">
         {NAVIGATION.map(({ heading, entries }) => (
           <div key={heading ?? ""}>
@@ -68,13 +69,15 @@ export function Sidebar({ onOverlay }: { onOverlay: (overlay: Overlay) => void }
           </div>
         ))}
       </nav>
-      <Menu entries={[...THEME_COMMANDS, { label: "Sign out", icon: LogOut, run: signOut }]}>
-        <Aria.Button className="sidebar-entry" aria-label={`Signed in as ${user}`}>
-          <CircleUser />
-          <span className="truncate">{user}</span>
-          <ChevronsUpDown />
-        </Aria.Button>
-      </Menu>
+      <div className="sidebar-user">
+        <CircleUser />
+        <span className="visually-hidden">Signed in as </span>
+        <span className="truncate" title={user}>
+          {user}
+        </span>
+        <Button variant="quiet" icon={theme.icon} aria-label={theme.label} onPress={theme.run} />
+        <Button variant="quiet" icon={LogOut} aria-label="Sign out" onPress={signOut} />
+      </div>
     </div>
   );
 }

@@ -1,10 +1,13 @@
 /** What the palette offers, and how it ranks that by what is typed. */
+import type { LucideIcon } from "lucide-react";
 import { useEffect } from "react";
-import type { MenuEntry } from "../components";
 import { Store } from "../store";
 
 /** An entry of the palette. */
-export interface Command extends MenuEntry {
+export interface Command {
+  label: string;
+  icon: LucideIcon;
+  run: () => void;
   /** Shown beside the label, and searched. */
   detail?: string;
   /** Exact words that find it first, as kubectl's short names. */

@@ -1,11 +1,11 @@
 /** Takes a file that is dropped anywhere on the console, or chosen by a button, to the dialog that deploys it. */
 import "./wasm.css";
 import { Upload } from "lucide-react";
-import { lazy, Suspense, useEffect, useState } from "react";
-import { Button } from "../components";
+import { useEffect, useState } from "react";
+import { Button, deferred } from "../components";
 import { Store, useStore } from "../store";
 
-const DeployDialog = lazy(() => import("./DeployDialog"));
+const DeployDialog = deferred(() => import("./DeployDialog"));
 const chosen = new Store<File | undefined>(undefined);
 
 /** The key of the application that was deployed last, until its page has asked it for an answer. */
@@ -58,7 +58,7 @@ export function DropTarget() {
     };
   }, []);
   return (
-    <Suspense>
+    <>
       {isOver && (
         <div className="drop-target">
           <Upload />
@@ -68,6 +68,6 @@ export function DropTarget() {
       {file && (
         <DeployDialog key={`${file.name} ${file.lastModified}`} file={file} onClose={() => chosen.set(undefined)} />
       )}
-    </Suspense>
+    </>
   );
 }

@@ -1,0 +1,29 @@
+/** Dialogs. React Aria keeps the focus in them, and hides the page from screen readers meanwhile. */
+import { X } from "lucide-react";
+import type { ReactNode } from "react";
+import * as Aria from "react-aria-components";
+import { Button } from "./controls";
+
+interface DialogProps {
+  title: string;
+  onClose: () => void;
+  wide?: boolean;
+  children: ReactNode;
+}
+
+/** A modal dialog, open for as long as it is rendered. Its buttons go into a `div.dialog-actions`. */
+export function Dialog({ title, onClose, wide, children }: DialogProps) {
+  return (
+    <Aria.ModalOverlay className="scrim" isOpen isDismissable onOpenChange={onClose}>
+      <Aria.Modal className={wide ? "modal wide" : "modal"}>
+        <Aria.Dialog className="dialog stack">
+          <Aria.Heading slot="title">{title}</Aria.Heading>
+          {children}
+          <div className="dialog-close">
+            <Button variant="quiet" icon={X} aria-label="Close" onPress={onClose} />
+          </div>
+        </Aria.Dialog>
+      </Aria.Modal>
+    </Aria.ModalOverlay>
+  );
+}
