@@ -28,25 +28,29 @@ const ingress = (host: string, path = "/", spec: object = {}) =>
     spec: { rules: [{ host, http: { paths: [{ path, backend }] } }], ...spec },
     status: { loadBalancer: { ingress: [{ ip: "10.0.0.1", ports: [{ port: 8080 }, { port: 443 }] }] } },
   });
-const only = (inventory: Inventory) => survey(inventory, NOW).applications[0] as Application;
+const only = (inventory: Inventory) => surveyed(inventory).applications[0] as Application;
+
+function surveyed(inventory: Inventory) {
+  const steps = survey(inventory, NOW);
+  let step = steps.next();
+  while (!step.done) step = steps.next();
+  return step.value;
+}
 
 test("pods belong to their topmost owner", () => {
   const pod = (name: string, metadata: object) => object<Pod>(name, { spec: podSpec() }, metadata);
-  const { applications } = survey(
-    {
-      deployments: [deployment(1)],
-      cronJobs: [object("nightly", { spec: { jobTemplate: { spec: { template } } } })],
-      jobs: [object("nightly-1", { spec: { template } }, ownedBy("CronJob", "nightly"))],
-      pods: [
-        replica(READY),
-        pod("a", ownedBy("Job", "nightly-1")),
-        pod("b", ownedBy("Database", "db")),
-        pod("c", ownedBy("Database", "db")),
-        pod("bare", {}),
-      ],
-    },
-    NOW,
-  );
+  const { applications } = surveyed({
+    deployments: [deployment(1)],
+    cronJobs: [object("nightly", { spec: { jobTemplate: { spec: { template } } } })],
+    jobs: [object("nightly-1", { spec: { template } }, ownedBy("CronJob", "nightly"))],
+    pods: [
+      replica(READY),
+      pod("a", ownedBy("Job", "nightly-1")),
+      pod("b", ownedBy("Database", "db")),
+      pod("c", ownedBy("Database", "db")),
+      pod("bare", {}),
+    ],
+  });
   expect(
     applications.map(({ object, pods, origin }) => `${object.kind} ${object.name} ${pods.length} ${origin.path}`),
   ).toEqual([
@@ -74,18 +78,18 @@ test.each([
 test("an application at zero keeps its Service and its addresses", () => {
   const inventory = { deployments: [deployment(0)], pods: [], services: [service], ingresses: [ingress("a.test")] };
   expect(only(inventory).addresses.map(({ text }) => text)).toEqual(["a.test:8080", "web.shop.svc:80"]);
-  expect(survey(inventory, NOW).problems).toEqual([]);
+  expect(surveyed(inventory).problems).toEqual([]);
 });
 
 test("a Service selects nothing only if the pods are known", () => {
-  expect(survey({ services: [service], deployments: [], pods: [] }, NOW).problems).toHaveLength(1);
-  expect(survey({ services: [service], deployments: [] }, NOW).problems).toHaveLength(0);
+  expect(surveyed({ services: [service], deployments: [], pods: [] }).problems).toHaveLength(1);
+  expect(surveyed({ services: [service], deployments: [] }).problems).toHaveLength(0);
 });
 
 test("a node that is gone is one problem, with all who suffer from it", () => {
   const nodes = [object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } })];
   const pods = ["x", "y"].map((name) => object<Pod>(name, { spec: podSpec({}, { nodeName: "a" }) }));
-  expect(survey({ nodes, pods }, NOW).problems).toMatchObject([
+  expect(surveyed({ nodes, pods }).problems).toMatchObject([
     { title: "Node not ready", applications: [{ name: "x" }, { name: "y" }] },
   ]);
 });

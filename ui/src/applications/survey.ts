@@ -28,6 +28,7 @@ import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
 import { addressesOfService, type Way, waysOfHttpRoute, waysOfIngress } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
 import { memoized } from "./memoized";
+import type { Steps } from "./sliced";
 
 /** The objects of some namespaces. A list that is absent is unknown, which is not the same as empty. */
 export interface Inventory {
@@ -60,6 +61,11 @@ export interface Survey {
   problems: Problem[];
 }
 
+/** Pods are many, and sorting one in costs less than a look at the clock. */
+const PODS_PER_STEP = 100;
+/** For so many Services that select nothing, the labels that were meant are looked for among all applications. */
+const GUESSES_MAX = 20;
+
 const WORKLOADS = [
   ["deployments", "apps/v1", "Deployment"],
   ["statefulSets", "apps/v1", "StatefulSet"],
@@ -69,9 +75,9 @@ const WORKLOADS = [
 ] as const;
 
 /** Groups and diagnoses the objects of an inventory at the time `now`. */
-export function survey(inventory: Inventory, now: number): Survey {
+export function* survey(inventory: Inventory, now: number): Steps<Survey> {
   const context = contextOf(inventory, now);
-  const applications = group(inventory);
+  const applications = yield* group(inventory);
   const problems = new Map<string, Problem>();
   const report: Report = (findings, sufferers) => {
     for (const finding of findings) {
@@ -79,15 +85,15 @@ export function survey(inventory: Inventory, now: number): Survey {
       const problem = problems.get(key) ?? { ...finding, applications: [] };
       problems.set(key, problem);
       for (const application of sufferers) {
-        if (problem.applications.includes(application.object)) continue;
+        if (application.findings.includes(problem)) continue;
         problem.applications.push(application.object);
-        application.findings.push(finding);
+        application.findings.push(problem);
       }
     }
   };
-  for (const application of applications) report(diagnose(application, context), [application]);
-  linkRoutes(inventory, linkServices(inventory, applications, report), context, report);
-  for (const claim of inventory.claims ?? []) report(listOf(diagnoseClaim(claim, context)), []);
+  for (const application of applications) yield report(diagnose(application, context), [application]);
+  yield* linkRoutes(inventory, yield* linkServices(inventory, applications, report), context, report);
+  for (const claim of inventory.claims ?? []) yield report(listOf(diagnoseClaim(claim, context)), []);
   for (const node of inventory.nodes ?? []) report(listOf(diagnoseNode(node)), []);
   const order = (problem: Problem) =>
     `${problem.severity} ${problem.object.namespace ?? ""} ${(problem.applications[0] ?? problem.object).name}`;
@@ -111,7 +117,7 @@ function diagnose(application: Application, context: Context): Finding[] {
   return diagnoseWorkload(workload, current, desiredPods(application), origin, context);
 }
 
-function group(inventory: Inventory): Application[] {
+function* group(inventory: Inventory): Steps<Application[]> {
   const applications: Application[] = [];
   const byOwner = new Map<string, Application>();
   const add = (object: Reference, template: PodTemplate, origin: Application["origin"], workload?: Workload) => {
@@ -140,9 +146,11 @@ function group(inventory: Inventory): Application[] {
       const path = workload.spec.template ? "spec.template.spec" : "spec.jobTemplate.spec.template.spec";
       if (cronJob) byOwner.set(applicationKey(object), cronJob);
       else if (template) add(object, template, { object, path, spec: template.spec }, workload);
+      yield;
     }
   }
-  for (const pod of inventory.pods ?? []) {
+  for (const [index, pod] of (inventory.pods ?? []).entries()) {
+    if (index % PODS_PER_STEP === 0) yield;
     const { owner, key } = ownerOf(pod);
     const known = byOwner.get(key);
     // What is left of a deleted workload is no application.
@@ -167,18 +175,25 @@ const ownerOf = memoized((pod: Pod) => {
 });
 
 /** Gives applications their Services. Returns the applications behind each Service. */
-function linkServices(inventory: Inventory, applications: Application[], report: Report): Map<string, Application[]> {
+function* linkServices(
+  inventory: Inventory,
+  applications: Application[],
+  report: Report,
+): Steps<Map<string, Application[]>> {
   const byLabel = new Map<string, Application[]>();
   const byNamespace = new Map<string, Application[]>();
   for (const application of applications) {
     const { namespace = "" } = application.object;
+    yield;
     append(byNamespace, namespace, application);
     for (const label of Object.entries(application.template.metadata?.labels ?? {}))
       append(byLabel, `${namespace} ${label}`, application);
   }
   const nodeAddress = inventory.nodes?.[0]?.status?.addresses?.find(({ type }) => type.endsWith("IP"))?.address;
   const backends = new Map<string, Application[]>();
+  let guesses = 0;
   for (const service of inventory.services ?? []) {
+    yield;
     const { namespace = "", annotations } = service.metadata;
     const { selector = {} } = service.spec;
     const candidates = Object.entries(selector).map((label) => byLabel.get(`${namespace} ${label}`) ?? []);
@@ -198,25 +213,20 @@ function linkServices(inventory: Inventory, applications: Application[], report:
     const isInDoubt =
       !inventory.pods || !inventory.deployments || annotations?.["scale.coracle.dev/activation"] !== undefined;
     if (selected.length === 0 && isInDoubt) continue;
-    const others = () => neighbours.map(({ template }) => template.metadata?.labels ?? {});
-    report(
-      diagnoseService(
-        service,
-        selected.map(({ template }) => template),
-        others,
-      ),
-      selected,
-    );
+    const others = () =>
+      guesses++ < GUESSES_MAX ? neighbours.map(({ template }) => template.metadata?.labels ?? {}) : [];
+    const templates = selected.map(({ template }) => template);
+    report(diagnoseService(service, templates, others), selected);
   }
   return backends;
 }
 
-function linkRoutes(
+function* linkRoutes(
   inventory: Inventory,
   backends: Map<string, Application[]>,
   context: Context,
   report: Report,
-): void {
+): Steps<void> {
   const link = (ways: Way[], findings: Finding[]) => {
     const reached = new Set<Application>();
     for (const { service, via, address } of ways.toReversed()) {
@@ -231,10 +241,13 @@ function linkRoutes(
     report(findings, reached);
   };
   const gateways = byKey(inventory.gateways ?? []);
-  for (const ingress of inventory.ingresses ?? []) link(waysOfIngress(ingress), diagnoseIngress(ingress, context));
-  for (const route of inventory.httpRoutes ?? []) link(waysOfHttpRoute(route, gateways), diagnoseHttpRoute(route));
+  for (const ingress of inventory.ingresses ?? []) yield link(waysOf(ingress), diagnoseIngress(ingress, context));
+  for (const route of inventory.httpRoutes ?? [])
+    yield link(waysOfHttpRoute(route, gateways), diagnoseHttpRoute(route));
   for (const gateway of gateways.values()) report(diagnoseGateway(gateway, context), []);
 }
+
+const waysOf = memoized(waysOfIngress);
 
 const NONE: never[] = [];
 
@@ -265,8 +278,10 @@ const certificatesOf = memoized(
     new Map<string, Certificate | null>(secrets.map((it) => [keyOf(it), parseCertificate(it.data?.["tls.crt"])])),
 );
 
-function byKey<T extends KubeObject>(objects: readonly T[]): Map<string, T> {
-  return new Map(objects.map((object) => [keyOf(object), object]));
+const indexed = memoized((objects: readonly KubeObject[]) => new Map(objects.map((object) => [keyOf(object), object])));
+
+function byKey<T extends KubeObject>(objects: readonly T[]): ReadonlyMap<string, T> {
+  return indexed(objects) as Map<string, T>;
 }
 
 function controllerOf({ metadata }: KubeObject) {

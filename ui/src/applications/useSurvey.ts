@@ -17,6 +17,7 @@ import type {
   Service,
   Workload,
 } from "../diagnosis/objects";
+import { useSliced } from "./sliced";
 import { type Inventory, type Survey, survey } from "./survey";
 
 /** Some findings come with time alone, such as the end of a certificate. */
@@ -29,6 +30,8 @@ export interface LiveSurvey extends Survey {
   /** Why pods cannot be listed. Of other lists the survey does without. */
   error?: ApiError;
 }
+
+const NOT_YET: LiveSurvey = { applications: [], problems: [], inventory: {}, loading: true };
 
 /** The applications of a namespace, or of all with the empty one. */
 export function useSurvey(namespace: string): LiveSurvey {
@@ -70,10 +73,14 @@ export function useSurvey(namespace: string): LiveSurvey {
   const now = useNow();
   const { error } = core.pods;
   // biome-ignore lint/correctness/useExhaustiveDependencies: the inventory is new at each rendering, its lists are not
-  return useMemo(
-    () => ({ ...survey(loading ? {} : inventory, now), inventory, loading, error }),
-    [...Object.values(inventory), now, loading, error],
+  const input = useMemo(
+    () => ({ namespace, inventory, now, loading }),
+    [...Object.values(inventory), namespace, now, loading],
   );
+  const result = useSliced(input, function* (input) {
+    return { ...input, ...(yield* survey(input.loading ? {} : input.inventory, input.now)) };
+  });
+  return { ...(result?.namespace === namespace ? result : NOT_YET), error };
 }
 
 /** For lists that many users may not read: asking first spares them a refused request. */

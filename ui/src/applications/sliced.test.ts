@@ -1,0 +1,25 @@
+/** Computing in slices, by a clock that the test moves. */
+import { expect, onTestFinished, test, vi } from "vitest";
+import { sliced } from "./sliced";
+
+test("a long computation is interrupted, and of the inputs meanwhile the last one follows", () => {
+  vi.useFakeTimers();
+  let clockMs = 0;
+  vi.spyOn(performance, "now").mockImplementation(() => clockMs);
+  onTestFinished(() => void vi.useRealTimers());
+  const results: number[] = [];
+  const submit = sliced(
+    function* (steps: number) {
+      for (let step = 0; step < steps; step++) {
+        clockMs += 1;
+        yield;
+      }
+      return steps;
+    },
+    (result) => results.push(result),
+  );
+  for (const steps of [2, 100, 50, 3]) submit(steps);
+  expect(results).toEqual([2]);
+  vi.runAllTimers();
+  expect(results).toEqual([2, 100, 3]);
+});
