@@ -1,49 +1,58 @@
 /**
  * Sends a request to an application and shows the answer as text. The console may call no other host, so it goes
- * through the API's proxy to the Service, and not through the gateway.
+ * through the API's proxy to a pod, at the port to which its Service leads, and not through the gateway.
  */
 import { Send } from "lucide-react";
 import { type FormEvent, useEffect, useState } from "react";
 import { useCan } from "../api/access";
 import { request } from "../api/client";
 import { useAsync } from "../api/hooks";
-import { apiPath, SERVICES } from "../api/resources";
+import { objectPath, PODS } from "../api/resources";
 import { SECONDS } from "../charts/units";
 import { Badge, Button, ErrorNotice, TextField } from "../components";
-import type { Service } from "../diagnosis/objects";
+import type { Pod, Service } from "../diagnosis/objects";
+import { isPodReady } from "../diagnosis/workloads";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
-import { type Application, applicationKey, isRolledOut, type State } from "./application";
+import { type Application, applicationKey, isRolledOut } from "./application";
 
 /** So much of a body is read and shown. */
 const BODY_CHARS_MAX = 4096;
 const ANSWER_MS_MAX = 15_000;
 
 /** An application that was just deployed is asked as soon as it is ready. */
-export function Answer({ application, service, state }: { application: Application; service: Service; state: State }) {
-  const { namespace, name } = service.metadata;
-  const isAllowed = useCan("get", SERVICES, { namespace, name, subresource: "proxy" });
+export function Answer({ application, service }: { application: Application; service: Service }) {
+  const { object, workload, template, pods } = application;
+  const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
   const [path, setPath] = useState("/");
-  const [sent, setSent] = useState<{ path: string; at: number }>();
-  const answer = useAsync(sent && JSON.stringify(sent), (signal) => ask(service, sent?.path ?? "/", signal));
-  const isNew = useStore(justDeployed) === applicationKey(application.object);
-  const isDue = isNew && isAllowed && state.ready > 0 && isRolledOut(application);
+  const [sent, setSent] = useState<{ url: string; at: number }>();
+  const answer = useAsync(sent && JSON.stringify(sent), (signal) => ask(sent?.url ?? "", signal));
+  const newest = pods.find(
+    (pod) => isPodReady(pod) && pod.spec.containers[0]?.image === template.spec.containers[0]?.image,
+  );
+  const pod = newest ?? pods.find(isPodReady);
+  const proxy = pod && proxyPath(pod, service);
+  const deployed = useStore(justDeployed);
+  const isNew = deployed?.key === applicationKey(object) && (workload?.metadata.generation ?? 0) >= deployed.generation;
+  const isDue = isNew && isAllowed && newest !== undefined && isRolledOut(application);
   useEffect(() => {
     if (!isDue) return;
-    justDeployed.set("");
-    setSent({ path: "/", at: Date.now() });
-  }, [isDue]);
+    justDeployed.set(undefined);
+    setSent({ url: `${proxy}/`, at: Date.now() });
+  }, [isDue, proxy]);
   if (!isAllowed) return null;
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    setSent({ path, at: Date.now() });
+    // Parsed on its own, so that no `..` leads out of the proxy and to the API.
+    const { pathname, search } = new URL(`http://application/${path.replace(/^\//, "")}`);
+    if (proxy) setSent({ url: proxy + pathname + search, at: Date.now() });
   };
   const { status = 0, milliseconds = 0, type, body } = answer.value ?? {};
   return (
     <>
       <form className="ask" onSubmit={submit}>
         <TextField label="Try a path" value={path} onChange={setPath} />
-        <Button type="submit" icon={Send} isDisabled={state.ready === 0} isPending={answer.loading}>
+        <Button type="submit" icon={Send} isDisabled={!proxy} isPending={answer.loading}>
           GET
         </Button>
       </form>
@@ -63,13 +72,15 @@ export function Answer({ application, service, state }: { application: Applicati
   );
 }
 
-async function ask({ metadata, spec }: Service, path: string, signal: AbortSignal) {
-  const port = spec.ports?.[0];
-  const proxy = `${apiPath(SERVICES, metadata.namespace, metadata.name)}:${port?.name ?? port?.port}/proxy`;
-  // Parsed on its own, so that no `..` leads out of the proxy and to the API.
-  const { pathname, search } = new URL(path, "http://application");
+function proxyPath(pod: Pod, { spec }: Service): string {
+  const target = spec.ports?.[0]?.targetPort;
+  const named = pod.spec.containers.flatMap(({ ports = [] }) => ports).find(({ name }) => name === target);
+  return `${objectPath(PODS, pod)}:${named?.containerPort ?? target}/proxy`;
+}
+
+async function ask(url: string, signal: AbortSignal) {
   const began = performance.now();
-  const response = await request(proxy + pathname + search, {
+  const response = await request(url, {
     foreign: true,
     signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_MS_MAX)]),
   });

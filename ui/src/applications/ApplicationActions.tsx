@@ -8,6 +8,7 @@ import { request } from "../api/client";
 import { findByKind, useDiscovery } from "../api/discovery";
 import { apiPath } from "../api/resources";
 import { Checkbox } from "../components";
+import { justDeployed } from "../wasm/DropTarget";
 import { type Application, applicationKey, companionsOf } from "./application";
 import { ReferenceLink } from "./links";
 
@@ -68,6 +69,7 @@ function Delete({ application, neighbours, onClose }: Props & { onClose: () => v
       });
       setChosen((rest) => rest.filter((other) => other !== doomed));
     }
+    justDeployed.set(undefined);
     navigate("/");
     return `${object.name} is being deleted.`;
   };

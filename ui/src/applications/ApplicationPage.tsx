@@ -8,6 +8,7 @@ import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../chart
 import { COUNT } from "../charts/units";
 import { type Numbers, useHistory } from "../charts/useHistory";
 import { Age, Badge, Card, Empty, ErrorNotice, Facts, Loading, Page } from "../components";
+import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
 import { ScaleToZero } from "../wasm/ScaleToZero";
 import { Answer } from "./Answer";
@@ -43,7 +44,11 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
     return (
       <Page title={name} parent={parent}>
         <ErrorNotice error={error} action={`list pods in ${namespace}`} />
-        {loading ? <Loading /> : !error && <Empty icon={PackageOpen} title="There is no such application." />}
+        {loading || justDeployed.get()?.key === key ? (
+          <Loading />
+        ) : (
+          !error && <Empty icon={PackageOpen} title="There is no such application." />
+        )}
       </Page>
     );
   }
@@ -65,7 +70,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
     <Page key={key} title={name} parent={parent} status={status} actions={actions}>
       <Problems problems={problems.filter((problem) => problem.applications.includes(object))} detailed />
       <div className="columns">
-        {services.length > 0 && <Addresses application={application} state={state} />}
+        {services.length > 0 && <Addresses application={application} />}
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
         <Details application={application} state={state} />
       </div>
@@ -76,7 +81,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   );
 }
 
-function Addresses({ application, state }: { application: Application; state: State }) {
+function Addresses({ application }: { application: Application }) {
   const service = application.services.find(({ spec }) => spec.ports?.[0]?.protocol === "TCP");
   return (
     <Card title="Where it answers">
@@ -90,7 +95,7 @@ function Addresses({ application, state }: { application: Application; state: St
           </li>
         ))}
       </ul>
-      {service && <Answer application={application} service={service} state={state} />}
+      {service && <Answer application={application} service={service} />}
     </Card>
   );
 }

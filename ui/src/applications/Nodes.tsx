@@ -42,7 +42,7 @@ export function Nodes({ nodes, pods, numbers }: Props) {
           <li>
             <div>
               <Link href={listRoute(NODES)}>{`All ${COUNT.format(capacities.length)} nodes`}</Link>{" "}
-              {ready < capacities.length && <Badge tone="warn">{`${capacities.length - ready} take no pods`}</Badge>}
+              {ready < capacities.length && <Badge tone="warn">{`${capacities.length - ready} unavailable`}</Badge>}
             </div>
             <Room {...totalOf(capacities)} showPods={pods !== undefined} />
           </li>
@@ -67,7 +67,7 @@ function Room({ allocatable, taken, showPods }: Pick<NodeCapacity, "allocatable"
       <span className="muted">{title}</span>
       <span>
         {unit.format(Math.max(0, allocatable[measure] - taken[measure]))}{" "}
-        <span className="muted">of {unit.format(allocatable[measure])}</span>
+        <span className="muted">free of {unit.format(allocatable[measure])}</span>
       </span>
       <Meter share={taken[measure] / allocatable[measure]} />
     </div>

@@ -12,7 +12,19 @@ const REST_FACTOR = 6;
 /** The result for a recent `input`. Inputs that come during a computation are skipped, except the last. */
 export function useSliced<I, T>(input: I, compute: (input: I) => Steps<T>): T | undefined {
   const [result, setResult] = useState<T>();
-  const [submit] = useState(() => sliced(compute, setResult));
+  const [submit] = useState(() =>
+    sliced(function* (input: I) {
+      try {
+        const value = yield* compute(input);
+        return () => value;
+      } catch (error) {
+        // Thrown in a timer it would leave the view stale and silent; so it reaches the error boundary.
+        return () => {
+          throw error;
+        };
+      }
+    }, setResult),
+  );
   useEffect(() => submit(input), [submit, input]);
   return result;
 }

@@ -32,9 +32,9 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
     event.preventDefault();
     if (!isValid || action.pending) return;
     void action.run(async () => {
-      await deploy(file, settings);
+      const generation = await deploy(file, settings);
       const application = { ...settings, kind: DEPLOYMENTS.kind };
-      justDeployed.set(applicationKey(application));
+      justDeployed.set({ key: applicationKey(application), generation });
       onClose();
       navigate(applicationRoute(application));
     });

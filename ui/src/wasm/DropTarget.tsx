@@ -8,8 +8,8 @@ import { Store, useStore } from "../store";
 const DeployDialog = deferred(() => import("./DeployDialog"));
 const chosen = new Store<File | undefined>(undefined);
 
-/** The key of the application that was deployed last, until its page has asked it for an answer. */
-export const justDeployed = new Store("");
+/** The application that was deployed last, until its page has asked it for an answer. */
+export const justDeployed = new Store<{ key: string; generation: number } | undefined>(undefined);
 
 /** Opens the browser's dialog for files. */
 export function chooseModule(): void {

@@ -2,7 +2,7 @@
 import { can } from "../api/access";
 import { json, patch } from "../api/client";
 import { nameSelector } from "../api/hooks";
-import { apiPath, INGRESSES, type Resource } from "../api/resources";
+import { apiPath, DEPLOYMENTS, INGRESSES, type Resource } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { type Ingress, keyOf } from "../diagnosis/objects";
 import { backendsOf } from "../diagnosis/routes";
@@ -20,22 +20,28 @@ export async function inspect(file: File, namespace: string, signal: AbortSignal
   return (await json<{ module: Module }>(path, { method: "PUT", body: file, query: { dryRun: "All" }, signal })).module;
 }
 
-/** Pushes a module and applies its objects. Throws before it changes anything if it would take what is another's. */
-export async function deploy(file: File, settings: Settings): Promise<void> {
+/**
+ * Pushes a module, applies its objects, and returns the Deployment's generation. Throws before it changes anything if it
+ * would take what is another's.
+ */
+export async function deploy(file: File, settings: Settings): Promise<number> {
   const { name, namespace } = settings;
   await checkHosts(settings);
   for (const { resource } of objectsOf(settings, "")) await checkOwner(resource, settings);
   const { image } = await json<{ image: string }>(modulePath(namespace, name), { method: "PUT", body: file });
+  let generation = 0;
   // First as a dry run, so that a mistake in one leaves none behind.
   for (const dryRun of ["All", undefined]) {
     for (const { resource, object } of objectsOf(settings, image)) {
-      await patch(apiPath(resource, namespace, name), "apply", object, {
+      const { metadata } = await patch<KubeObject>(apiPath(resource, namespace, name), "apply", object, {
         fieldManager: MANAGED_BY[1],
         force: true,
         dryRun,
       });
+      if (resource === DEPLOYMENTS) generation = metadata.generation ?? 0;
     }
   }
+  return generation;
 }
 
 /** The older Ingress would go on answering for a host. */
