@@ -17,7 +17,7 @@ export const NEEDY_MODULE = Buffer.from(
 );
 
 /** A Deployment of the sample `hello`, with further fields of its container and of its pod. */
-export function deployment(name: string, container: object = {}, pod: object = {}): object {
+function deployment(name: string, container: object = {}, pod: object = {}) {
   const labels = { app: name };
   const spec = { containers: [{ name: "app", image: `${SAMPLES}/hello`, ...container }], ...pod };
   return manifest("apps/v1", "Deployment", name, {
@@ -36,6 +36,12 @@ export async function putFaults(cluster: Cluster, namespace: string): Promise<()
     manifest("scheduling.k8s.io/v1", "PriorityClass", "counted", { value: 0 }),
     manifest("v1", "ResourceQuota", "small", { spec: { hard: { "requests.memory": "10Mi" }, scopeSelector } }),
   );
+  const greedy = deployment(
+    "greedy",
+    { resources: { requests: { memory: "64Mi" } } },
+    { priorityClassName: "counted" },
+  );
+  await untilRefused(cluster, namespace, greedy, "exceeded quota");
   const pushed = await fetch(`${cluster.origin}/ui/api/namespaces/${namespace}/modules/needy`, {
     method: "PUT",
     headers: { Authorization: `Bearer ${cluster.tokens.admin}` },
@@ -53,7 +59,7 @@ export async function putFaults(cluster: Cluster, namespace: string): Promise<()
       readinessProbe: { httpGet: { port: 9090 }, periodSeconds: 1 },
     }),
     deployment("giant", { resources: { requests: { cpu: "5000" } } }),
-    deployment("greedy", { resources: { requests: { memory: "64Mi" } } }, { priorityClassName: "counted" }),
+    greedy,
     manifest("v1", "Service", "lonely", { spec: { selector: { app: "shpo" }, ports: [{ port: 80 }] } }),
     deployment("secretive", {
       env: [{ name: "PASSWORD", valueFrom: { secretKeyRef: { name: "db", key: "password" } } }],
@@ -79,8 +85,21 @@ export async function putFaults(cluster: Cluster, namespace: string): Promise<()
   return stopWebhook;
 }
 
-function manifest(apiVersion: string, kind: string, name: string, fields: object): object {
+function manifest<T extends object>(apiVersion: string, kind: string, name: string, fields: T) {
   return { apiVersion, kind, metadata: { name }, ...fields };
+}
+
+/** Admission learns of a new rule a moment after it is stored, and no pod may slip through before. */
+async function untilRefused(
+  cluster: Cluster,
+  namespace: string,
+  workload: ReturnType<typeof deployment>,
+  words: string,
+) {
+  const { metadata, spec } = workload.spec.template;
+  const pod = { metadata: { name: "trial", ...metadata }, spec };
+  const trial = () => cluster.api("POST", `/api/v1/namespaces/${namespace}/pods?dryRun=All`, pod).catch(String);
+  await expect.poll(trial).toEqual(expect.stringContaining(words));
 }
 
 /** Refuses the pods of the application `unowned`, and is in force when this returns. */
@@ -101,17 +120,13 @@ async function startWebhook(cluster: Cluster, namespace: string): Promise<() => 
     name: "owners.example.com",
     admissionReviewVersions: ["v1"],
     sideEffects: "None",
+    timeoutSeconds: 30,
     clientConfig: { url: `https://127.0.0.1:${(server.address() as AddressInfo).port}`, caBundle: btoa(identity.cert) },
     objectSelector: { matchLabels: { app: "unowned" } },
     rules: [{ apiGroups: [""], apiVersions: ["v1"], operations: ["CREATE"], resources: ["pods"] }],
   };
   await cluster.api("POST", path, { metadata: { name: namespace }, webhooks: [webhook] });
-  const pod = {
-    metadata: { name: "trial", labels: { app: "unowned" } },
-    spec: { containers: [{ name: "app", image: "any" }] },
-  };
-  const trial = () => cluster.api("POST", `/api/v1/namespaces/${namespace}/pods?dryRun=All`, pod).catch(String);
-  await expect.poll(trial).toEqual(expect.stringContaining("denied the request"));
+  await untilRefused(cluster, namespace, deployment("unowned"), "denied the request");
   return async () => {
     await cluster.api("DELETE", `${path}/${namespace}`);
     server.close().closeAllConnections();

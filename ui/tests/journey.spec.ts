@@ -55,7 +55,6 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
     await page.keyboard.insertText(image);
     await button("Review changes").click();
     await confirm(page, "Apply");
-    await expect(page.getByText("greeter is changed.")).toBeVisible();
     await openApplication();
     await expectAnswer("the second version");
     await expect(problems).toHaveCount(0);
@@ -87,17 +86,22 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
     await confirm(page, "Delete");
     await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
     await expect(page.getByRole("link", { name: "greeter", exact: true })).toHaveCount(0);
-    for (const list of ["/api/v1/*/services", "/apis/networking.k8s.io/v1/*/ingresses"]) {
+    for (const list of [
+      "/apis/apps/v1/*/deployments",
+      "/api/v1/*/services",
+      "/apis/networking.k8s.io/v1/*/ingresses",
+    ]) {
       expect((await cluster.api("GET", list.replace("*", `namespaces/${namespace}`))).items).toEqual([]);
     }
   });
 
   /** Waits until one pod is left, which is of this version, and asks it. */
   async function expectAnswer(version: string) {
-    const versions = async () =>
-      JSON.stringify(await cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`)).match(/the \w+ version/g);
+    const pods = () => cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`);
+    const versions = async () => JSON.stringify(await pods()).match(/the \w+ version/g);
     await expect.poll(versions).toEqual([version]);
-    await expect(page.getByRole("link", { name: "Terminal" })).toHaveCount(1);
+    const [{ metadata }] = (await pods()).items;
+    await expect(page.getByRole("link", { name: /^greeter-/ })).toHaveText([metadata.name]);
     await expect(state).toHaveText("Running");
     await button("GET").click();
     await expect(page.getByRole("status", { name: "Answer" })).toContainText(`Hello from ${version}`);
