@@ -1,6 +1,7 @@
 //! Who asks: client certificate, ServiceAccount token, bootstrap token, or nobody.
 //!
-//! A client certificate wins over a bearer token. A token of this cluster must be meant for this
+//! A client certificate wins over a bearer token; one that is bound to a Node ends with it.
+//! A token of this cluster must be meant for this
 //! server, and its ServiceAccount and the object it is bound to must still exist with the same
 //! uid. An administrator may add tokens from a file, other issuers (OpenID Connect) and a webhook.
 //! What was found out is remembered for [`REMEMBER`]. A request without credentials is
@@ -10,6 +11,7 @@
 mod bootstrap;
 mod given;
 mod impersonate;
+mod nodes;
 mod oidc;
 mod settings;
 mod tokens;
@@ -36,6 +38,7 @@ use given::{GivenTokens, ReviewError};
 use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
+pub(crate) use nodes::{BoundNode, certificate_user};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
 pub(crate) use tokens::{Tokens, user_of};
 
@@ -123,6 +126,9 @@ impl Authenticator {
             return Ok(user.clone());
         }
         if let Some(user) = parts.extensions.get::<Peer>().and_then(|peer| peer.certificate.as_ref()) {
+            if let Some(node) = BoundNode::of(parts) {
+                node.check(self.registry.lister()).await?;
+            }
             return Ok(UserInfo::clone(user));
         }
         let Some(token) = bearer(parts) else {

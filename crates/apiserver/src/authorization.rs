@@ -76,6 +76,11 @@ impl Authorizer {
         &self.index
     }
 
+    /// What it knows of nodes.
+    pub(crate) fn relations(&self) -> Option<&NodeRelations> {
+        self.relations.as_ref()
+    }
+
     /// Lets a request pass or refuses it.
     ///
     /// # Errors

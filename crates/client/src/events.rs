@@ -5,9 +5,13 @@
 //! holds back objects that produce too many. After a burst it writes at a steady rate, so that a
 //! hundred pods that start at once are not kept waiting by what there is to tell about them; and many at
 //! a time, which a store commits together. Warnings go first: they say why something does not go on. Events are
-//! best effort: what does not fit, or cannot be written after a few tries, is dropped and counted.
+//! best effort: what does not fit, or cannot be written after a few tries, is dropped and counted. A recorder with a
+//! spool keeps them instead while no API server answers, and writes them later, oldest first.
+
+mod spool;
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,9 +22,12 @@ use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::{Request, request};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+
+use spool::Spool;
 
 /// Notes of each type that may wait for the writing task; more are dropped.
 const QUEUE_NOTES_MAX: usize = 4096;
@@ -42,11 +49,15 @@ const OBJECT_RATE_PER_S: f64 = 1.0 / 300.0;
 const WRITE_TRIES_MAX: u32 = 3;
 /// The pause before a second try to write.
 const WRITE_RETRY: Duration = Duration::from_millis(200);
+/// How long a write may take before the API server counts as absent.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest pause between two tries to empty the spool.
+const SPOOL_RETRY_MAX: Duration = Duration::from_secs(10);
 /// The longest message an Event may carry, in bytes; longer ones are cut (the API's limit).
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The type of an Event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Type {
     /// Something that is meant to happen.
     Normal,
@@ -72,13 +83,15 @@ pub struct Counters {
     pub dropped: AtomicU64,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Note {
     regarding: ObjectReference,
     kind: Type,
     reason: String,
     message: String,
+    #[serde(with = "spool::nanoseconds")]
     at: Timestamp,
-    instance: Arc<str>,
+    instance: String,
 }
 
 /// Records events in the name of one component. Cheap to clone.
@@ -97,6 +110,12 @@ impl Recorder {
     /// called inside a tokio runtime.
     #[must_use]
     pub fn new(client: kube::Client, component: &str, instance: &str) -> Self {
+        Self::with_spool(client, component, instance, None)
+    }
+
+    /// As [`Recorder::new`]. With a file, events outlast an outage of the API server, and a restart during it.
+    #[must_use]
+    pub fn with_spool(client: kube::Client, component: &str, instance: &str, file: Option<PathBuf>) -> Self {
         let (warnings, first) = mpsc::channel(QUEUE_NOTES_MAX);
         let (others, second) = mpsc::channel(QUEUE_NOTES_MAX);
         let counters = Arc::new(Counters::default());
@@ -106,6 +125,7 @@ impl Recorder {
             seen: Remembered::new(REMEMBERED_NOTES_MAX),
             rates: Remembered::new(REMEMBERED_OBJECTS_MAX),
             counters: Arc::clone(&counters),
+            spool: file.map(Spool::open),
         };
         tokio::spawn(writer.run(Queue { warnings: first, others: second }));
         Recorder { warnings, others, counters, instance: instance.into(), clock: Clock::default() }
@@ -138,7 +158,7 @@ impl Recorder {
             reason: reason.to_owned(),
             message: cut(message).to_owned(),
             at: self.clock.now(),
-            instance: Arc::clone(&self.instance),
+            instance: self.instance.to_string(),
         };
         let queue = match kind {
             Type::Warning => &self.warnings,
@@ -301,11 +321,16 @@ struct Writer {
     seen: Remembered<NoteKey, Option<Written>>,
     rates: Remembered<String, Bucket>,
     counters: Arc<Counters>,
+    spool: Option<Spool>,
 }
+
+/// No API server has answered.
+struct Outage;
 
 impl Writer {
     async fn run(mut self, mut queue: Queue) {
         let mut pace = Pace { due: Instant::now() };
+        self.empty_spool(None, &mut queue).await;
         let mut next = queue.next().await;
         while next.is_some() {
             let room = pace.room().await;
@@ -327,6 +352,7 @@ impl Writer {
             }
             pace.wrote(group.len());
             self.write(group).await;
+            next = self.empty_spool(next, &mut queue).await;
             if next.is_none() {
                 next = queue.next().await;
             }
@@ -339,57 +365,103 @@ impl Writer {
         bucket.take(note.at)
     }
 
+    /// Writes the spool one by one, for as long as that takes. New notes, `next` the first of them, go behind it
+    /// meanwhile. Gives `next` back if there is nothing to do.
+    async fn empty_spool(&mut self, mut next: Option<Note>, queue: &mut Queue) -> Option<Note> {
+        let Some(mut spool) = self.spool.take() else { return next };
+        let mut pause = WRITE_RETRY;
+        while !spool.is_empty() {
+            let new: Vec<Note> =
+                next.take().into_iter().chain(std::iter::from_fn(|| queue.waiting())).collect();
+            for note in new {
+                let is_dropped = !self.admit(&note) || spool.push(note);
+                self.counters.dropped.fetch_add(u64::from(is_dropped), Ordering::Relaxed);
+            }
+            let Some(note) = spool.oldest() else { break };
+            let key = NoteKey::of(note);
+            let known = self.seen.get_or_insert(&key, || None).clone();
+            if let Ok(written) = self.write_one(note, known).await {
+                self.remember(&key, written);
+                spool.remove_oldest();
+                pause = WRITE_RETRY;
+            } else if queue.others.is_closed() {
+                break;
+            } else {
+                // A new note is spooled at once, since the power may go next.
+                next = tokio::time::timeout(pause, queue.next()).await.ok().flatten();
+                pause = (pause * 2).min(SPOOL_RETRY_MAX);
+            }
+        }
+        self.spool = Some(spool);
+        next
+    }
+
     /// Writes different notes at the same time.
     async fn write(&mut self, group: Vec<(NoteKey, Note)>) {
         let known: Vec<_> =
             group.iter().map(|(key, _)| self.seen.get_or_insert(key, || None).clone()).collect();
         let writes = group.iter().zip(known).map(|((_, note), known)| self.write_one(note, known));
         let written = futures::future::join_all(writes).await;
-        for ((key, _), written) in group.iter().zip(written) {
-            let counter = if written.is_some() { &self.counters.written } else { &self.counters.dropped };
-            counter.fetch_add(1, Ordering::Relaxed);
-            *self.seen.get_or_insert(key, || None) = written;
+        for ((key, note), written) in group.into_iter().zip(written) {
+            match (written, &mut self.spool) {
+                (Ok(written), _) => self.remember(&key, written),
+                (Err(Outage), Some(spool)) => _ = spool.push(note),
+                (Err(Outage), None) => _ = self.counters.dropped.fetch_add(1, Ordering::Relaxed),
+            }
         }
     }
 
-    async fn write_one(&self, note: &Note, known: Option<Written>) -> Option<Written> {
-        match known {
-            Some(known) => self.count(note, known).await,
-            None => self.create(note).await,
-        }
+    fn remember(&mut self, key: &NoteKey, written: Option<Written>) {
+        let counter = if written.is_some() { &self.counters.written } else { &self.counters.dropped };
+        counter.fetch_add(1, Ordering::Relaxed);
+        *self.seen.get_or_insert(key, || None) = written;
     }
 
-    async fn create(&self, note: &Note) -> Option<Written> {
+    /// The Event that stands for the note now; none if the API has refused it.
+    async fn write_one(&self, note: &Note, known: Option<Written>) -> Result<Option<Written>, Outage> {
+        let write = async {
+            match known {
+                Some(known) => self.count(note, known).await,
+                None => self.create(note).await,
+            }
+        };
+        tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or(Err(Outage))
+    }
+
+    async fn create(&self, note: &Note) -> Result<Option<Written>, Outage> {
         let event = self.object(note);
-        let json = serde_json::to_vec(&event).ok()?;
+        let Ok(json) = serde_json::to_vec(&event) else { return Ok(None) };
+        let written = Written { name: event.metadata.name.unwrap_or_default(), count: 1 };
         for attempt in 1..=WRITE_TRIES_MAX {
             match self.send(events(note).create(&PostParams::default(), json.clone())).await {
-                Ok(()) => return Some(Written { name: event.metadata.name.unwrap_or_default(), count: 1 }),
+                Ok(()) => return Ok(Some(written)),
+                // An earlier try has arrived, and its answer has not.
+                Err(kube::Error::Api(status)) if status.is_already_exists() => return Ok(Some(written)),
                 // The API has answered: saying it again would not change its mind. (A namespace
                 // that is being deleted refuses new events.)
-                Err(kube::Error::Api(status)) if status.code < 500 => {
-                    tracing::debug!(reason = %note.reason, %status.message, "event refused");
-                    return None;
+                Err(error) if is_refusal(&error) => {
+                    tracing::debug!(reason = %note.reason, %error, "event refused");
+                    return Ok(None);
                 }
                 Err(error) if attempt == WRITE_TRIES_MAX => {
-                    tracing::debug!(reason = %note.reason, %error, "event dropped");
+                    tracing::debug!(reason = %note.reason, %error, "event not written");
                 }
                 Err(_) => tokio::time::sleep(WRITE_RETRY).await,
             }
         }
-        None
+        Err(Outage)
     }
 
-    async fn count(&self, note: &Note, known: Written) -> Option<Written> {
+    async fn count(&self, note: &Note, known: Written) -> Result<Option<Written>, Outage> {
         let count = known.count.saturating_add(1);
         let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(note.at) }));
         match self.send(events(note).patch(&known.name, &PatchParams::default(), &patch)).await {
-            Ok(()) => Some(Written { name: known.name, count }),
+            Ok(()) => Ok(Some(Written { name: known.name, count })),
             // It has expired, or its namespace was emptied: begin anew.
             Err(kube::Error::Api(status)) if status.code == 404 => self.create(note).await,
             Err(error) => {
                 tracing::debug!(reason = %note.reason, %error, "event repeat not counted");
-                Some(known)
+                if is_refusal(&error) { Ok(Some(known)) } else { Err(Outage) }
             }
         }
     }
@@ -418,12 +490,21 @@ impl Writer {
             last_timestamp: Some(Time(note.at)),
             source: Some(EventSource {
                 component: Some(self.component.clone()),
-                host: (!note.instance.is_empty()).then(|| note.instance.to_string()),
+                host: (!note.instance.is_empty()).then(|| note.instance.clone()),
             }),
             reporting_component: Some(self.component.clone()),
-            reporting_instance: Some(note.instance.to_string()),
+            reporting_instance: Some(note.instance.clone()),
             ..Event::default()
         }
+    }
+}
+
+/// Whether the same write would fail again.
+fn is_refusal(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => status.code < 500 && status.code != 429,
+        kube::Error::BuildRequest(_) => true,
+        _ => false,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Informer, Informers, ObjectKey};
+use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::certificates::{self, Signing, Snapshot};
 use jiff::Timestamp;
@@ -28,7 +28,7 @@ pub(crate) struct Certificates {
 pub(crate) fn lasting(signer: Signer, clock: coracle_clock::Clock) -> Signer {
     Arc::new(move |request, signing| {
         let lifetime_s = signing.lifetime_s.saturating_add_unsigned(clock.offset().as_secs());
-        signer(request, &Signing { lifetime_s, ..*signing })
+        signer(request, &Signing { lifetime_s, ..signing.clone() })
     })
 }
 
@@ -40,9 +40,16 @@ pub(crate) fn driver(
     let (requests, nodes) = (informers.get::<CertificateSigningRequest>(), informers.get::<Node>());
     let controller =
         Certificates { client: client.clone(), requests: requests.clone(), nodes: nodes.clone(), signer };
+    let known = requests.clone();
     Driver::new(client.clone(), controller)
         .watch(&requests, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .reads(&nodes)
+        .watch(&nodes, move |change, queue| {
+            // A request waits for the Node that its certificate is bound to.
+            if matches!(change, Change::Added(_)) {
+                let waiting = known.list().into_iter().filter(|request| certificates::is_to_sign(request));
+                waiting.for_each(|request| queue.add(ObjectKey::of(&*request)));
+            }
+        })
 }
 
 impl Certificates {
@@ -87,14 +94,13 @@ impl Controller for Certificates {
             Some(right) => self.may(&request, right).await?,
             None => false,
         };
-        let certificate = match (&self.signer, certificates::signing(&request)) {
+        let node = certificates::node_of(&request).and_then(|name| self.nodes.get(None, &name));
+        let certificate = match (&self.signer, certificates::signing(&request, node.as_deref())) {
             (None, _) | (_, Ok(None)) => None,
             (Some(signer), Ok(Some(signing))) => Some(signer(&request.spec.request.0, &signing)),
             (Some(_), Err(why)) => Some(Err(why)),
         };
-        let node = certificates::node_of(&request);
-        let is_known_node = node.is_some_and(|name| self.nodes.get(None, &name).is_some());
-        Ok(Some(Snapshot { request, is_allowed, is_known_node, certificate }))
+        Ok(Some(Snapshot { request, is_allowed, node, certificate }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -3,6 +3,7 @@
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
+use coracle_plan::autonomy::is_node_away;
 use coracle_plan::controllers::daemonset::{self, Snapshot};
 use coracle_plan::object;
 use jiff::Timestamp;
@@ -49,7 +50,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
 fn matters(change: &Change<Node>) -> bool {
     let Change::Updated { old, new } = change else { return true };
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
-    old.metadata.labels != new.metadata.labels || taints(old) != taints(new)
+    old.metadata.labels != new.metadata.labels
+        || taints(old) != taints(new)
+        || is_node_away(old) != is_node_away(new)
 }
 
 impl Controller for DaemonSets {

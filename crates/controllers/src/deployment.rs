@@ -3,6 +3,7 @@
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
+use coracle_plan::autonomy::is_pod_away;
 use coracle_plan::controllers::deployment::{self, Snapshot};
 use coracle_plan::object;
 use jiff::Timestamp;
@@ -34,7 +35,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         .watch(&pods, move |change, queue| {
             let ended = match change {
                 Change::Deleted(_) => true,
-                Change::Updated { old, new } => object::is_finished(new) && !object::is_finished(old),
+                Change::Updated { old, new } => {
+                    (object::is_finished(new) && !object::is_finished(old))
+                        || (is_pod_away(new) && !is_pod_away(old))
+                }
                 Change::Added(_) => false,
             };
             if ended {

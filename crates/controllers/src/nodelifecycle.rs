@@ -11,6 +11,7 @@ use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_clock::Clock;
 use coracle_plan::action::Plan;
+use coracle_plan::autonomy::is_node_away;
 use coracle_plan::controllers::nodelifecycle::zones::{Outcome, REVIEW_AFTER};
 use coracle_plan::controllers::nodelifecycle::{self, Admission, Snapshot, Zones};
 use coracle_plan::scheduler::pod_info::node_name;
@@ -127,7 +128,7 @@ pub(crate) fn driver(
                 return;
             }
             let node = node_name(change.object()).and_then(|name| known.get(None, name));
-            if let Some(node) = node.filter(|node| !no_execute(node).is_empty()) {
+            if let Some(node) = node.filter(|node| !no_execute(node).is_empty() || is_node_away(node)) {
                 queue.add(ObjectKey::of(&*node));
             }
         })

@@ -119,7 +119,10 @@ impl Agent {
         let gateway = gateway(&config, &clients, network)?;
         let metrics = gateway.handle();
         tasks.spawn("gateway", gateway.run(stop.clone()));
+        // A node that shares the informers of a master ends with it.
+        let outlives_masters = clients.kubelet_informers.is_none();
         let kubelet = coracle_kubelet::Config {
+            outlives_masters,
             runtime,
             other_metrics: Some(Arc::new(move |into| metrics.render_metrics(into))),
             informers: clients.kubelet_informers,
@@ -132,6 +135,7 @@ impl Agent {
         let proxy = coracle_proxy::Config {
             node_name: config.node_name.clone(),
             network_endpoint: socket,
+            checkpoint: outlives_masters.then(|| config.dir.join("routing.pb")),
             cluster_domain: CLUSTER_DOMAIN.into(),
         };
         let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers);

@@ -3,6 +3,9 @@
 //!
 //! The requests are `CertificateSigningRequest`s, so that any Kubernetes API server with the usual
 //! signers will do, and `kubectl certificate approve` where nobody approves them by itself.
+//!
+//! Coracle binds the certificates to the Node. While that exists, a worker whose certificate has expired gets a new one
+//! by its key ([`crate::returning`]); once it is deleted, only a new token helps.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -25,10 +28,15 @@ use crate::api_servers;
 use crate::datadir::{make_private, write_private};
 use crate::masters::{self, JoinToken};
 use crate::renewals::Renewals;
+use crate::returning;
 use crate::server::agent;
 
 /// How long a master may take to show its authority.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a start with a new token waits to hear whether it is needed.
+const STANDING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The file with the public half of the token that the node has joined by.
+const TOKEN_ID: &str = "token-id";
 /// How long a request waits to be approved and signed.
 const SIGNED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -55,7 +63,7 @@ pub struct NodeIdentity {
 }
 
 impl Membership {
-    /// What an earlier join has left in `dir`; `None` when there was none, or its time is over. The masters at
+    /// What an earlier join has left in `dir`; `None` when there was none. The masters at
     /// `urls` are tried before those that it knows.
     ///
     /// # Errors
@@ -67,21 +75,71 @@ impl Membership {
         let read =
             |file: &str| read_to_string(dir.join(file)).with_context(|| dir.join(file).display().to_string());
         let pair = |name: &str| -> Result<Credential> {
+            finish_saving(dir, name)?;
             Ok(Credential { cert_pem: read(&format!("{name}.crt"))?, key_pem: read(&format!("{name}.key"))? })
         };
         let mut urls = urls.to_vec();
         urls.push(read("server")?.trim().to_owned());
-        let known = Self {
+        Ok(Some(Self {
             node_name: node_name.to_owned(),
             dir: dir.to_owned(),
             servers: api_servers::load(dir, &urls)?,
             ca_pem: read("ca.crt")?,
             client: pair("client")?,
             serving: pair("serving")?,
+        }))
+    }
+
+    /// Whether this membership is to give way to a join with `token`: the token is another than the last one, and the
+    /// cluster says that it no longer knows this node. Not if no master answers.
+    ///
+    /// # Errors
+    /// When the token or a certificate is none.
+    pub async fn yields_to(&self, token: &str) -> Result<bool> {
+        let token: JoinToken = token.parse()?;
+        if read_to_string(self.dir.join(TOKEN_ID)).is_ok_and(|last| last == token.id) {
+            return Ok(false);
+        }
+        let asking = async {
+            if has_expired(&self.client) {
+                return anyhow::Ok(self.by_key(&self.client).await?.err());
+            }
+            let tls = tls::client(Some(&self.client), &self.ca_pem)?;
+            Ok(remote_over(&self.servers, tls, None, &agent("join"))?.apiserver_version().await.err())
         };
-        let now = k8s_openapi::jiff::Timestamp::now().as_second();
-        Ok(Some(known)
-            .filter(|known| tls::validity(&known.client.cert_pem).is_ok_and(|(_, ends)| now < ends)))
+        let Ok(problem) = tokio::time::timeout(STANDING_TIMEOUT, asking).await else { return Ok(false) };
+        Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
+    }
+
+    /// Asks for a new certificate for the key of one that has expired. The inner result is the master's answer.
+    async fn by_key(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
+        let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
+        let nobody = remote_over(&self.servers, tls::client(None, &self.ca_pem)?, None, &agent("renewal"))?;
+        let answer = returning::ask(&nobody, &expired.cert_pem, request).await;
+        Ok(answer.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
+    }
+
+    /// The next certificate for clients or servers, saved already. `shown` is the present one for clients.
+    async fn next(&self, usage: Usage, shown: &Credential) -> Result<Credential> {
+        let is_client = usage == Usage::Client;
+        let made = if is_client && has_expired(shown) {
+            let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.by_key(shown)).await;
+            answer.context("no master answers")??.map_err(|error| anyhow::Error::msg(api_message(&error)))?
+        } else {
+            let own =
+                remote_over(&self.servers, tls::client(Some(shown), &self.ca_pem)?, None, &agent("renewal"))?;
+            match is_client {
+                true => {
+                    certificate(&own, &client_request(&self.node_name), CLIENT_SIGNER, "client auth").await?
+                }
+                false => {
+                    certificate(&own, &serving_request(&self.node_name), SERVING_SIGNER, "server auth")
+                        .await?
+                }
+            }
+        };
+        save_pair(&self.dir, if is_client { "client" } else { "serving" }, &made)?;
+        Ok(made)
     }
 
     /// Joins the cluster of the masters at `urls`, and leaves what it got in `dir`.
@@ -101,6 +159,7 @@ impl Membership {
         let joined =
             Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving };
         joined.save()?;
+        write_private(&dir.join(TOKEN_ID), &token.id).with_context(|| dir.display().to_string())?;
         let path = dir.join("server");
         // Last: it says that the others are there.
         write_private(&path, &server).with_context(|| path.display().to_string())?;
@@ -122,31 +181,19 @@ impl Membership {
 
     fn save(&self) -> Result<()> {
         make_private(&self.dir)?;
-        let files = [
-            ("ca.crt", &self.ca_pem),
-            ("client.key", &self.client.key_pem),
-            ("client.crt", &self.client.cert_pem),
-            ("serving.key", &self.serving.key_pem),
-            ("serving.crt", &self.serving.cert_pem),
-        ];
-        for (file, text) in files {
-            let path = self.dir.join(file);
-            write_private(&path, text).with_context(|| path.display().to_string())?;
-        }
-        Ok(())
+        write_private(&self.dir.join("ca.crt"), &self.ca_pem)
+            .with_context(|| self.dir.display().to_string())?;
+        save_pair(&self.dir, "client", &self.client)?;
+        save_pair(&self.dir, "serving", &self.serving)
     }
 
     /// Gets new certificates now, and leaves them in the directory.
     ///
     /// # Errors
     /// When the master signs none.
-    pub async fn renew(mut self) -> Result<()> {
-        let tls = tls::client(Some(&self.client), &self.ca_pem)?;
-        let own = remote_over(&self.servers, tls, None, &agent("renewal"))?;
-        let (client, serving) = (client_request(&self.node_name), serving_request(&self.node_name));
-        self.client = certificate(&own, &client, CLIENT_SIGNER, "client auth").await?;
-        self.serving = certificate(&own, &serving, SERVING_SIGNER, "server auth").await?;
-        self.save()
+    pub async fn renew(self) -> Result<()> {
+        let client = self.next(Usage::Client, &self.client).await?;
+        self.next(Usage::Server, &client).await.map(drop)
     }
 
     /// The node's identity; `renewals` keeps it fresh, here and in the directory.
@@ -155,34 +202,55 @@ impl Membership {
     /// When a certificate is none.
     pub fn identity(&self, renewals: &mut Renewals) -> Result<NodeIdentity> {
         // Either is renewed as the node that the present client certificate shows.
-        let current = Identity::new(&self.client)?;
-        let renewer =
-            |name: &'static str, request: CertRequest, signer: &'static str, usage: &'static str| {
-                let (this, current) = (self.clone(), current.clone());
-                move || -> futures::future::BoxFuture<'static, Result<Credential>> {
-                    let (this, current, request) = (this.clone(), current.clone(), request.clone());
-                    Box::pin(async move {
-                        let tls = tls::client_as(Some(&current), &this.ca_pem)?;
-                        let client = remote_over(&this.servers, tls, None, &agent("renewal"))?;
-                        let made = certificate(&client, &request, signer, usage).await?;
-                        make_private(&this.dir)?;
-                        for (end, text) in [("key", &made.key_pem), ("crt", &made.cert_pem)] {
-                            write_private(&this.dir.join(format!("{name}.{end}")), text)?;
-                        }
-                        if name == "client" {
-                            current.replace(&made)?;
-                        }
-                        Ok(made)
-                    })
-                }
-            };
-        let client = renewer("client", client_request(&self.node_name), CLIENT_SIGNER, "client auth");
-        let serving = renewer("serving", serving_request(&self.node_name), SERVING_SIGNER, "server auth");
+        let current = tokio::sync::watch::Sender::new(self.client.clone());
+        let renewer = |usage: Usage| {
+            let (this, current) = (self.clone(), current.clone());
+            move || -> futures::future::BoxFuture<'static, Result<Credential>> {
+                let (this, current) = (this.clone(), current.clone());
+                Box::pin(async move {
+                    let shown = current.borrow().clone();
+                    let made = this.next(usage, &shown).await?;
+                    if usage == Usage::Client {
+                        current.send_replace(made.clone());
+                    }
+                    Ok(made)
+                })
+            }
+        };
         Ok(NodeIdentity {
-            client: renewals.keep(&self.client, client)?,
-            serving: renewals.keep(&self.serving, serving)?,
+            client: renewals.keep(&self.client, renewer(Usage::Client))?,
+            serving: renewals.keep(&self.serving, renewer(Usage::Server))?,
         })
     }
+}
+
+fn has_expired(credential: &Credential) -> bool {
+    let now = k8s_openapi::jiff::Timestamp::now().as_second();
+    tls::validity(&credential.cert_pem).is_ok_and(|(_, ends)| now >= ends)
+}
+
+/// Replaces `<name>.key` and `<name>.crt`. Both go to `<name>.next` first: a loss of power between the two would leave
+/// a certificate without its key, and a device that needs a hand.
+fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
+    make_private(dir)?;
+    let next = dir.join(format!("{name}.next"));
+    let both = serde_json::to_string(&[&credential.key_pem, &credential.cert_pem])?;
+    write_private(&next, &both).with_context(|| next.display().to_string())?;
+    finish_saving(dir, name)
+}
+
+/// Does what is left of a [`save_pair`], if anything.
+fn finish_saving(dir: &Path, name: &str) -> Result<()> {
+    let next = dir.join(format!("{name}.next"));
+    let Ok(both) = read_to_string(&next) else { return Ok(()) };
+    let finish = || -> Result<()> {
+        let [key_pem, cert_pem]: [String; 2] = serde_json::from_str(&both)?;
+        write_private(&dir.join(format!("{name}.key")), &key_pem)?;
+        write_private(&dir.join(format!("{name}.crt")), &cert_pem)?;
+        std::fs::File::open(dir)?.sync_all()?;
+        Ok(std::fs::remove_file(&next)?)
+    };
+    finish().with_context(|| next.display().to_string())
 }
 
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -239,7 +307,9 @@ async fn certificate(
         status: None,
     };
     let requests: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let asked = requests.create(&PostParams::default(), &asked).await.map_err(|error| match error {
+    let params = PostParams::default();
+    let asked = tokio::time::timeout(ANSWER_TIMEOUT, requests.create(&params, &asked)).await;
+    let asked = asked.context("no master answers")?.map_err(|error| match error {
         // Of the three ways to say it, that for people.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),

@@ -28,6 +28,7 @@ mod policies;
 pub mod progress;
 mod registry;
 pub mod renewals;
+mod returning;
 mod security;
 pub mod server;
 pub mod snapshot;

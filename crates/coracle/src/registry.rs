@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_apiserver::request::Verb;
-use coracle_images::ClusterRegistry;
+use coracle_images::{CLUSTER_REGISTRY, ClusterRegistry, Reference};
 use coracle_registry::{Config, Peers, Service};
 use coracle_store::Kv;
 use futures::FutureExt as _;
@@ -53,6 +53,19 @@ impl Mount for Mounted {
 /// What roles say of the user.
 struct Roles<'a>(Access<'a>);
 
+impl Roles<'_> {
+    /// Whether a node asks for a repository that it needs: who may create a pod decides that.
+    fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
+        let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+        let is_meant = |image: &str| {
+            image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
+        };
+        let user = self.0.user();
+        // Certificates that are bound to no Node were made on a master. The nodes in its process pull by one of them.
+        user.in_group("system:nodes") && (user.uid.is_empty() || self.0.runs_image(&is_meant))
+    }
+}
+
 impl coracle_registry::Access for Roles<'_> {
     fn may<'a>(
         &'a self,
@@ -61,8 +74,7 @@ impl coracle_registry::Access for Roles<'_> {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), String>> {
         async move {
-            // A node runs what is bound to it: who may create a pod decides that.
-            if verb == "get" && self.0.user().in_group("system:nodes") {
+            if verb == "get" && name.is_some_and(|name| self.is_for_node(namespace, name)) {
                 return Ok(());
             }
             let verb = match verb {

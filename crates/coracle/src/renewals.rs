@@ -10,8 +10,11 @@ use futures::future::{BoxFuture, join_all};
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-/// Pause after a renewal that failed.
-const PAUSE: Duration = Duration::from_secs(10 * 60);
+/// Pauses after renewals that failed, doubling. A node whose certificate has expired is away until one succeeds.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How often the date is looked at: timers stand still while a device sleeps, and its clock may be set after its start.
+const CLOCK_CHECK: Duration = Duration::from_secs(60);
 
 type Maker = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
 
@@ -94,21 +97,31 @@ impl Renewals {
 
 impl Renewal {
     async fn run(mut self) {
+        let mut pause = PAUSE_MIN;
         loop {
-            tokio::time::sleep(until_due(self.validity, Timestamp::now().as_second())).await;
+            let wait = until_due(self.validity, Timestamp::now().as_second());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait.min(CLOCK_CHECK)).await;
+                continue;
+            }
             let renewed = (self.make)().await.and_then(|credential| {
                 let validity = validity(&credential.cert_pem)?;
                 self.identity.replace(&credential)?;
                 Ok(validity)
             });
             match renewed {
-                Ok(validity) => self.validity = validity,
+                Ok(validity) => {
+                    (self.validity, pause) = (validity, PAUSE_MIN);
+                    // A clock that is far ahead makes the new one due at once.
+                    tokio::time::sleep(CLOCK_CHECK).await;
+                }
                 Err(error) => {
                     tracing::warn!(
                         error = format!("{error:#}"),
                         "a certificate could not be renewed; trying again"
                     );
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
                 }
             }
         }
@@ -123,6 +136,8 @@ fn until_due((begins, ends): (i64, i64), now: i64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use coracle_pki::Usage;
+
     use super::*;
 
     #[test]
@@ -138,7 +153,9 @@ mod tests {
         let mut renewals = Renewals::default();
         let request = CertRequest::client("c", None);
         let issue = move |pki: &Pki| {
-            let credential = pki.issue(&request)?;
+            let (request, key_pem) = request.to_pkcs10()?;
+            // It began minutes ago, so most of its life is over.
+            let credential = Credential { cert_pem: pki.sign(&request, Usage::Client, 1)?, key_pem };
             sender.send(())?;
             Ok(credential)
         };

@@ -31,6 +31,7 @@ use crate::overrides::Overrides;
 use crate::policies::Policies;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
+use crate::returning::NodeReturns;
 use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
@@ -108,6 +109,8 @@ pub struct Server {
     url: String,
     kubeconfig: PathBuf,
     informers: Informers,
+    /// What [`NodeReturns`] reads through.
+    _node_reader: Arc<kube::Client>,
     api_tasks: Tasks,
     api_stop: CancellationToken,
     tasks: Tasks,
@@ -160,12 +163,14 @@ impl Server {
         };
         let controllers = coracle_controllers::Handle::default();
         let mut renewals = std::mem::take(&mut membership.renewals);
+        let returns = Arc::new(NodeReturns::new(pki.clone()));
         let api_config = async {
             if let Some(snapshot) = config.origin() {
                 snapshot.restore_store(&*store.kv()).await?;
             }
             let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.owner()).await?;
             let mut api = api_config(&config, &pki, fabric_ip, &store, admission.clone(), &mut renewals)?;
+            api.extensions.push(returns.clone());
             let shown = controllers.clone();
             api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
             let console = Console::install(&config.console, &mut api, store.kv())?;
@@ -205,8 +210,9 @@ impl Server {
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificates", renewals.run(stop.clone()));
-        let watcher = coracle_client::in_process(api.router(), manager(), &agent("informers"));
-        let informers = Informers::new(watcher, stop.clone());
+        let watcher = Arc::new(coracle_client::in_process(api.router(), manager(), &agent("informers")));
+        returns.connect(&watcher);
+        let informers = Informers::new((*watcher).clone(), stop.clone());
         let mut server = Self {
             admission,
             console,
@@ -217,6 +223,7 @@ impl Server {
             url,
             kubeconfig,
             informers,
+            _node_reader: watcher,
             api_tasks,
             api_stop,
             tasks,
@@ -459,7 +466,12 @@ fn sign(pki: &Pki, request_pem: &[u8], signing: &Signing) -> Result<String, Stri
         (false, true) => Usage::Server,
         _ => Usage::Client,
     };
-    let signed = pki.sign(&String::from_utf8_lossy(request_pem), usage, signing.lifetime_s);
+    let signed = pki.sign_with_uid(
+        &String::from_utf8_lossy(request_pem),
+        usage,
+        signing.lifetime_s,
+        signing.node_uid.as_deref(),
+    );
     signed.map_err(|error| error.to_string())
 }
 

@@ -36,7 +36,9 @@ pub(crate) fn save_environment(
     container: &str,
     environment: &[(String, String)],
 ) {
-    if config.has_machine() && is_inside(uid) && is_inside(container) {
+    // A container that restarts again and again must not wear the disk.
+    let is_new = || self::environment(config, uid, container).is_none_or(|kept| kept != environment);
+    if config.has_machine() && is_inside(uid) && is_inside(container) && is_new() {
         disk::save_json(&config.pod_dir(uid).join(environment_file(container)), &environment);
     }
 }

@@ -42,6 +42,9 @@ pub struct Config {
     pub runtime: Option<Services>,
     /// What this process watches already, so that the kubelet does not watch it again.
     pub informers: Option<NodeInformers>,
+    /// Whether the node may run without any master. It then keeps on disk the events that cannot be written, and the
+    /// environments of all containers.
+    pub outlives_masters: bool,
     /// Where volumes live. Made private to this user.
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
@@ -78,6 +81,8 @@ pub struct Settings {
     pub allow_host_path: bool,
     /// Whether pods may have the network of the host.
     pub allow_host_network: bool,
+    /// Whether the node is expected to lose its link; see `coracle_plan::autonomy`.
+    pub autonomous: bool,
     /// When images are removed.
     pub image_gc: image_gc::Policy,
     /// When containers' logs are rotated.
@@ -157,6 +162,7 @@ impl Default for Config {
             runtime_endpoint: PathBuf::from("runtime.sock"),
             runtime: None,
             informers: None,
+            outlives_masters: false,
             state_dir: PathBuf::from("kubelet"),
             log_dir: PathBuf::from("logs"),
             tunnel_address: None,

@@ -54,8 +54,11 @@ impl Kubelet {
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
         let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.has_machine());
         let node = Arc::new(NodeState::new(&config, reported_ready));
-        let own =
-            || Recorder::new(client.clone(), "kubelet", &config.node_name).with_clock(config.clock.clone());
+        let spool = config.outlives_masters.then(|| config.state_dir.join("events.jsonl"));
+        let own = || {
+            Recorder::with_spool(client.clone(), "kubelet", &config.node_name, spool)
+                .with_clock(config.clock.clone())
+        };
         let recorder = config.fake.as_ref().map_or_else(own, |fake| fake.recorder.clone());
         let events = EventRecorder::new(recorder, &config.node_name, Arc::clone(&node));
         let (pods, queue) = Pods::new(Arc::clone(&config), events.clone(), Arc::clone(&node));

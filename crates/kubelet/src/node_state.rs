@@ -1,6 +1,7 @@
 //! What is known of the node. The part that finds something out notes it here; others read it, or wait for it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use coracle_plan::kubelet::NodeFacts;
 use coracle_plan::kubelet::eviction::Pressures;
@@ -21,6 +22,8 @@ pub(crate) struct NodeState {
     pub(crate) pressures: watch::Sender<Pressures>,
     /// Whether the machine is about to stop.
     pub(crate) shutting_down: watch::Sender<bool>,
+    /// Whether it has started without an API server, and has not heard from one since.
+    pub(crate) alone: AtomicBool,
     facts: RwLock<Arc<NodeFacts>>,
 }
 
@@ -38,8 +41,14 @@ impl NodeState {
             reported_ready,
             pressures: watch::Sender::new(Pressures::default()),
             shutting_down: watch::Sender::new(false),
+            alone: AtomicBool::new(false),
             facts: RwLock::new(Arc::new(facts)),
         }
+    }
+
+    /// Whether nobody is there to ask, so that what is remembered is used without waiting.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.alone.load(Ordering::Relaxed)
     }
 
     /// What pods can learn of the node, and what they are admitted by.

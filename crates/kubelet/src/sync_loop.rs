@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coracle_client::{Change, Informer};
@@ -22,6 +23,8 @@ use crate::volumes;
 
 /// How long a kubelet that starts waits for the API server before it goes by what it remembers.
 const API_PATIENCE: Duration = Duration::from_secs(10);
+/// The same on an autonomous node, whose pods nobody has replaced meanwhile.
+const AUTONOMOUS_PATIENCE: Duration = Duration::from_secs(2);
 /// How long pods that were here before wait at most until their node has said that it is ready.
 const NODE_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -95,7 +98,8 @@ impl SyncLoop {
         pods: &Informer<Pod>,
         start: &mut HashMap<String, RuntimePod>,
     ) -> Vec<Arc<Pod>> {
-        if tokio::time::timeout(API_PATIENCE, pods.synced()).await.is_ok() {
+        let patience = if self.config.settings.autonomous { AUTONOMOUS_PATIENCE } else { API_PATIENCE };
+        if tokio::time::timeout(patience, pods.synced()).await.is_ok() {
             // Hundreds of pods that start again would keep the node from saying that it is back.
             let mut reported = self.node.reported_ready.subscribe();
             let _ = tokio::time::timeout(NODE_PATIENCE, reported.wait_for(|ready| *ready)).await;
@@ -104,10 +108,12 @@ impl SyncLoop {
         let config = Arc::clone(&self.config);
         let last = tokio::task::spawn_blocking(move || checkpoint::pods(&config)).await.unwrap_or_default();
         tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
+        self.node.alone.store(true, Ordering::Relaxed);
         for pod in &last {
             self.pods.changed(&Change::Added(Arc::clone(pod)), start);
         }
         pods.synced().await;
+        self.node.alone.store(false, Ordering::Relaxed);
         last
     }
 

@@ -14,6 +14,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::Error;
 use crate::encryption;
+use crate::nodes;
 use crate::tokens::{Signer, Verifier};
 
 /// How long the authority's certificate is valid, in days (ten years, as kubeadm's).
@@ -82,10 +83,18 @@ impl CertRequest {
     /// # Errors
     /// When a host name is not one.
     pub fn to_pkcs10(&self) -> Result<(String, String), Error> {
+        let key_pem = new_key(&self.cn)?.serialize_pem();
+        Ok((self.to_pkcs10_with(&key_pem)?, key_pem))
+    }
+
+    /// As [`CertRequest::to_pkcs10`], for a key that exists.
+    ///
+    /// # Errors
+    /// When a host name is not one, or the key is none.
+    pub fn to_pkcs10_with(&self, key_pem: &str) -> Result<String, Error> {
         let failed = |source| certificate(&self.cn, source);
-        let key = new_key(&self.cn)?;
-        let request = self.params()?.serialize_request(&key).map_err(failed)?;
-        Ok((request.pem().map_err(failed)?, key.serialize_pem()))
+        let key = KeyPair::from_pem(key_pem).map_err(failed)?;
+        self.params()?.serialize_request(&key).and_then(|request| request.pem()).map_err(failed)
     }
 
     /// Subject and names.
@@ -322,9 +331,29 @@ impl Pki {
     /// # Errors
     /// When the request (PKCS#10, PEM) cannot be read, or wants what is not signed here.
     pub fn sign(&self, request_pem: &str, usage: Usage, lifetime_s: i64) -> Result<String, Error> {
+        self.sign_with_uid(request_pem, usage, lifetime_s, None)
+    }
+
+    /// As [`Pki::sign`], with this uid in the subject. A uid that the request states is never taken.
+    ///
+    /// # Errors
+    /// As [`Pki::sign`].
+    pub fn sign_with_uid(
+        &self,
+        request_pem: &str,
+        usage: Usage,
+        lifetime_s: i64,
+        uid: Option<&str>,
+    ) -> Result<String, Error> {
         let failed = |source| certificate("a request", source);
+        nodes::refuse_ambiguous(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
         let params = &mut request.params;
+        let uid_type = DnType::CustomDnType(nodes::UID_OID.to_vec());
+        params.distinguished_name.remove(uid_type.clone());
+        if let Some(uid) = uid {
+            params.distinguished_name.push(uid_type, uid);
+        }
         set_validity(params, Duration::seconds(lifetime_s));
         params.serial_number = Some(random_serial());
         params.is_ca = IsCa::NoCa;

@@ -47,6 +47,9 @@ pub enum Error {
         /// What was looked for.
         what: &'static str,
     },
+    /// A request for a certificate is not signed.
+    #[error("the request is refused: {0}")]
+    Refused(&'static str),
     /// rustls refused the settings.
     #[error("TLS settings: {0}")]
     Tls(#[from] rustls::Error),

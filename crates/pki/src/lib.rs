@@ -14,6 +14,7 @@ mod encryption;
 mod error;
 mod jwt;
 mod kubeconfig;
+pub mod nodes;
 pub mod tls;
 pub mod tokens;
 

@@ -402,7 +402,7 @@ pub fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {
 
 /// The one cryptography provider of the process. Call [`install`] early so that libraries
 /// that look for a default find the same.
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(ring_provider())
 }
 
@@ -439,7 +439,7 @@ pub fn install() {
     let _ = ring_provider().install_default();
 }
 
-fn roots(ca_pem: &str) -> Result<RootCertStore, Error> {
+pub(crate) fn roots(ca_pem: &str) -> Result<RootCertStore, Error> {
     let mut store = RootCertStore::empty();
     for cert in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         store.add(cert.map_err(|_| Error::Pem { what: "CA certificate" })?)?;

@@ -5,6 +5,7 @@
 
 pub mod action;
 pub mod admission;
+pub mod autonomy;
 pub mod controllers;
 pub mod flow;
 pub mod gateway;

@@ -21,6 +21,7 @@ use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyIngressRule, NetworkPolicyPeer,
     NetworkPolicyPort, NetworkPolicySpec,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::kubelet::static_pod::MIRROR;
@@ -327,6 +328,46 @@ impl From<&core::Pod> for Pod {
             ports: spec.map(ports).unwrap_or_default(),
             shares_host: spec.and_then(|spec| spec.host_network).unwrap_or(false),
         }
+    }
+}
+
+/// A pod without what [`Pod`] is not made of: all that a node is shown of other nodes' pods. It takes the object of any
+/// watch event of pods but an error, so it keeps what a bookmark says.
+#[must_use]
+pub fn redacted(pod: core::Pod) -> core::Pod {
+    let ObjectMeta { name, namespace, uid, resource_version, labels, mut annotations, .. } = pod.metadata;
+    if let Some(all) = &mut annotations {
+        all.retain(|key, _| key == MIRROR || key == "k8s.io/initial-events-end");
+    }
+    let container = |one: core::Container| core::Container {
+        name: one.name,
+        ports: one.ports,
+        restart_policy: one.restart_policy,
+        ..core::Container::default()
+    };
+    core::Pod {
+        metadata: ObjectMeta {
+            name,
+            namespace,
+            uid,
+            resource_version,
+            labels,
+            annotations,
+            ..ObjectMeta::default()
+        },
+        spec: pod.spec.map(|spec| core::PodSpec {
+            node_name: spec.node_name,
+            host_network: spec.host_network,
+            containers: spec.containers.into_iter().map(container).collect(),
+            init_containers: spec.init_containers.map(|all| all.into_iter().map(container).collect()),
+            ..core::PodSpec::default()
+        }),
+        status: pod.status.map(|status| core::PodStatus {
+            phase: status.phase,
+            pod_ip: status.pod_ip,
+            pod_ips: status.pod_ips,
+            ..core::PodStatus::default()
+        }),
     }
 }
 

@@ -178,6 +178,21 @@ pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
     found
 }
 
+/// The images that a pod names, for containers and volumes. None of a mirror pod, which its node has written itself.
+pub fn scheduled_images(pod: &Value) -> impl Iterator<Item = &str> {
+    const PLACES: [(&str, &str); 4] = [
+        ("/spec/containers", "/image"),
+        ("/spec/initContainers", "/image"),
+        ("/spec/ephemeralContainers", "/image"),
+        ("/spec/volumes", "/image/reference"),
+    ];
+    let is_mirror = coracle_api::meta::annotation(pod, "kubernetes.io/config.mirror").is_some();
+    PLACES.into_iter().filter(move |_| !is_mirror).flat_map(|(list, image)| {
+        let items = pod.pointer(list).and_then(Value::as_array).into_iter().flatten();
+        items.filter_map(move |item| item.pointer(image)?.as_str())
+    })
+}
+
 /// Whether a pod is this object of its namespace, or refers to it.
 #[must_use]
 pub fn refers(pod: &Value, plural: &str, name: &str) -> bool {

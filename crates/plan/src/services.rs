@@ -18,6 +18,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 
+use crate::autonomy::is_autonomous;
 use crate::scale_to_zero::Activation;
 use load_balancer::LoadBalancer;
 
@@ -145,9 +146,31 @@ pub struct HostRoute {
 }
 
 impl Routing {
+    /// The routing as an autonomous node uses it; see [`Service::keep_to_node`].
+    pub fn keep_to_node(&mut self, node: &str) {
+        self.services.iter_mut().for_each(|service| service.keep_to_node(node));
+    }
+
     /// Where pods ask their node for names, if they do.
     pub fn name_server(&self) -> Option<IpAddr> {
         self.services.iter().find(|service| service.is_name_server)?.cluster_ips.first().copied()
+    }
+}
+
+impl Service {
+    /// The Service as an autonomous node uses it, which cannot know when it will be cut off. Its own endpoints are ready
+    /// although the cluster took it for away, and a port with such endpoints leads to no others. Names of a headless
+    /// Service still tell all.
+    pub fn keep_to_node(&mut self, node: &str) {
+        for port in &mut self.ports {
+            for endpoint in port.endpoints.iter_mut().filter(|one| one.node == node) {
+                endpoint.ready |= endpoint.serving && !endpoint.terminating;
+            }
+            if !self.cluster_ips.is_empty() && port.endpoints.iter().any(|one| one.node == node && one.ready)
+            {
+                port.endpoints.retain(|one| one.node == node);
+            }
+        }
     }
 }
 
@@ -195,7 +218,7 @@ pub fn slice_bucket(slice: &discovery::EndpointSlice) -> Vec<String> {
 /// Whether a change of a Node can change the routing: most do not, since every heartbeat
 /// changes its status.
 pub fn node_matters(old: &core::Node, new: &core::Node) -> bool {
-    node(old) != node(new)
+    node(old) != node(new) || is_autonomous(old) != is_autonomous(new)
 }
 
 type Slices<'a> = HashMap<(&'a str, &'a str), Vec<&'a discovery::EndpointSlice>>;

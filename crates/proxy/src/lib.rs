@@ -10,10 +10,11 @@
 //! Services that scale to zero cannot wait for that: their endpoints are sent one Service at a time, without a pause and
 //! at a cost that does not grow with the cluster. Their load goes the other way, from the network to the controller.
 //!
-//! State owned: what was sent last. It never decides where a connection goes: the rules are
+//! State owned: what was sent last, on a worker also in a file. It never decides where a connection goes: the rules are
 //! in `plan::services` and `plan::networkpolicy`, the choice per connection is the network's.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod checkpoint;
 mod health;
 mod lifeline;
 mod load;
@@ -30,6 +31,7 @@ use coracle_client::events::Recorder;
 use coracle_client::load::Reporter;
 use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
+use coracle_plan::autonomy::is_autonomous;
 use coracle_plan::health_check::health_checks;
 use coracle_plan::networkpolicy::Rules;
 use coracle_plan::object;
@@ -45,6 +47,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
+use crate::checkpoint::Checkpoint;
 use crate::health::HealthServers;
 use crate::lifeline::Lifeline;
 use crate::policies::Policies;
@@ -78,6 +81,8 @@ pub struct Config {
     pub network_endpoint: PathBuf,
     /// DNS suffix of the cluster, for example `cluster.local`.
     pub cluster_domain: String,
+    /// Where the routing is kept for a start without an API server.
+    pub checkpoint: Option<PathBuf>,
 }
 
 /// Why a proxy ended before its shutdown. What fails in the network is tried again instead.
@@ -113,11 +118,33 @@ impl Service {
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
         let cluster = Cluster::new(&self.informers);
         let policies = Policies::new(&self.informers);
+        let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
         let work = async {
-            cluster.synced().await;
-            Proxy::new(self.config, cluster, policies, self.client).run().await;
+            let proxy = Proxy::new(self.config, cluster, policies, self.client, checkpoint.clone());
+            tokio::select! {
+                biased;
+                () = proxy.cluster.synced() => {}
+                () = proxy.restore() => {}
+            }
+            proxy.run().await;
         };
-        match shutdown.run_until_cancelled(work).await {
+        let saving = async {
+            match &checkpoint {
+                Some(checkpoint) => checkpoint.keep_saved().await,
+                None => std::future::pending().await,
+            }
+        };
+        let both = async {
+            tokio::select! {
+                () = work => {}
+                () = saving => {}
+            }
+        };
+        let ended = shutdown.run_until_cancelled(both).await;
+        if let Some(checkpoint) = &checkpoint {
+            checkpoint.save().await;
+        }
+        match ended {
             Some(()) if !shutdown.is_cancelled() => Err(Error::InformersEnded),
             _ => Ok(()),
         }
@@ -151,6 +178,10 @@ impl Cluster {
         object::annotation(&service.metadata, ACTIVATION)?;
         let slices = self.slices.by_index(SERVICE_NAME, &ObjectKey::of(&*service).to_string());
         services::service_routing(&service, &slices)
+    }
+
+    fn is_autonomous(&self, node_name: &str) -> bool {
+        self.nodes.get(None, node_name).is_some_and(|node| is_autonomous(&node))
     }
 
     /// The address of a node, once it has one.
@@ -219,13 +250,20 @@ struct Proxy {
     client: kube::Client,
     /// Reports load, from the first Service that scales to zero on.
     load: Option<AbortOnDropHandle<()>>,
+    checkpoint: Option<Arc<Checkpoint>>,
     generation: u64,
     /// What the network has; `None` when that is not known.
     sent: Option<(Routing, Option<Rules>)>,
 }
 
 impl Proxy {
-    fn new(config: Config, cluster: Cluster, policies: Policies, client: kube::Client) -> Self {
+    fn new(
+        config: Config,
+        cluster: Cluster,
+        policies: Policies,
+        client: kube::Client,
+        checkpoint: Option<Arc<Checkpoint>>,
+    ) -> Self {
         let recorder = Recorder::new(client.clone(), COMPONENT, &config.node_name);
         let channel = coracle_cri::connect_lazy(&config.network_endpoint);
         Self {
@@ -235,11 +273,32 @@ impl Proxy {
             health: HealthServers::new(recorder),
             client,
             load: None,
+            checkpoint,
             generation: 0,
             sent: None,
             config,
             cluster,
             policies,
+        }
+    }
+
+    /// Gives the network what it had before the node's last stop, and then waits for ever.
+    fn restore(&self) -> impl Future<Output = ()> + use<> {
+        let (checkpoint, mut network) = (self.checkpoint.clone(), self.network.clone());
+        async move {
+            if let Some(request) = checkpoint.and_then(|checkpoint| checkpoint.load()) {
+                let mut failures = 0;
+                // Any other answer is that of a network which has something newer.
+                while network
+                    .sync(request.clone())
+                    .await
+                    .is_err_and(|status| status.code() == Code::Unavailable)
+                {
+                    failures += 1;
+                    tokio::time::sleep(retry_pause(failures)).await;
+                }
+            }
+            std::future::pending().await
         }
     }
 
@@ -313,9 +372,12 @@ impl Proxy {
 
     /// Sends the endpoints of a slice's Service, if that scales to zero; whether the network has them now.
     async fn sync_endpoints(&mut self, slice: &EndpointSlice) -> bool {
-        let Some(service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
+        let Some(mut service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
             return false;
         };
+        if self.cluster.is_autonomous(&self.config.node_name) {
+            service.keep_to_node(&self.config.node_name);
+        }
         self.sent = None;
         let answer = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
         matches!(answer.await, Ok(Ok(_)))
@@ -326,7 +388,10 @@ impl Proxy {
         // Before the routing is sent, so that a restart in between is not missed.
         self.lifeline.hold().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         self.policies.ready().await;
-        let routing = self.cluster.routing();
+        let mut routing = self.cluster.routing();
+        if self.cluster.is_autonomous(&self.config.node_name) {
+            routing.keep_to_node(&self.config.node_name);
+        }
         if self.load.is_none() && routing.services.iter().any(|service| service.activation_timeout.is_some())
         {
             self.start_activations();
@@ -339,6 +404,9 @@ impl Proxy {
         self.generation = next_generation(self.generation);
         let (routing, rules) = &state;
         let request = wire::request(routing, rules.as_ref(), self.generation, &self.config.cluster_domain);
+        if let Some(checkpoint) = &self.checkpoint {
+            checkpoint.note(&request);
+        }
         let answer = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await
             .map_err(|_| tonic::Status::deadline_exceeded("no answer to the sync"))?;

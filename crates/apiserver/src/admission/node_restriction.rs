@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use coracle_api::meta::{self, text};
 use coracle_api::status::Status;
+use coracle_plan::autonomy;
 use coracle_plan::node_access::{node_of, references};
 use coracle_plan::storage::local_path;
 use serde_json::{Map, Value};
@@ -81,6 +82,13 @@ impl Plugin for NodeRestriction {
             of_namesake(node, attributes, object)
         } else if attributes.is(Operation::Create, "", "pods") {
             let own = handles.lister.lookup("", "nodes", "", node).await?.and_then(|own| own.value());
+            let is_device = own.as_ref().is_some_and(is_autonomous);
+            if let Some(meta) =
+                object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
+            {
+                // With them a stolen device could join any Service, and pass NetworkPolicies as anybody.
+                meta.remove("labels");
+            }
             of_new_pod(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
         } else {
             of_pod(node, attributes, object)
@@ -230,6 +238,13 @@ fn of_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<St
     if attributes.old.is_some_and(|old| taints(old) != taints(object)) {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
+    if attributes.old.is_some_and(is_autonomous) && !is_autonomous(object) {
+        return Some(format!("node {node:?} is not allowed to remove the label {}", autonomy::LABEL));
+    }
+    let finalizers = |object: &Value| items(&object["metadata"], "finalizers").to_vec();
+    if attributes.old.map(finalizers).unwrap_or_default() != finalizers(object) {
+        return Some(format!("node {node:?} is not allowed to modify finalizers"));
+    }
     let none = Map::new();
     let labels = |object: Option<&Value>| object.and_then(meta::labels).unwrap_or(&none).clone();
     let (new, old) = (labels(Some(object)), labels(attributes.old));
@@ -248,6 +263,10 @@ fn of_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<St
     let old = attributes.old?;
     (meta::owner_references(old).len() != meta::owner_references(object).len())
         .then(|| format!("node {node:?} is not allowed to modify ownerReferences"))
+}
+
+fn is_autonomous(node: &Value) -> bool {
+    meta::labels(node).and_then(|labels| labels.get(autonomy::LABEL)).is_some_and(|value| value == "true")
 }
 
 /// Whether a node may set this label on itself.

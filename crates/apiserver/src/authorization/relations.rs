@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use coracle_api::meta;
 use coracle_machinery::managed;
-use coracle_plan::node_access::{refers, volume_refers};
+use coracle_plan::node_access::{refers, scheduled_images, volume_refers};
 use coracle_plan::storage::local_path;
 use memchr::memmem;
 use serde_json::Value;
@@ -39,6 +39,19 @@ impl NodeRelations {
             (plural == "serviceaccounts" && pod.facts.field("spec.serviceAccountName") == Some(name))
                 || may_refer() && managed::read(pod.json()).is_ok_and(|pod| refers(&pod, plural, name))
         })
+    }
+
+    /// The Node of this name, as the cache has it.
+    pub(crate) fn node(&self, name: &str) -> Option<Arc<Object>> {
+        self.0.ready(&key::kind_path("", "nodes"))?.get(name)
+    }
+
+    /// Whether a pod on `node` names an image that `is_meant` accepts. Mirror pods do not count: nodes write them.
+    pub(crate) fn has_image(&self, node: &str, is_meant: &dyn Fn(&str) -> bool) -> bool {
+        let Some(pods) = self.0.ready(&key::kind_path("", "pods")) else { return false };
+        let pods = pods.snapshot(&KeyScope::All, None).objects;
+        let own = pods.iter().filter(|pod| pod.facts.field(INDEXED_FIELD) == Some(node));
+        own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_meant))
     }
 
     /// Whether an object that is in no namespace says that it is about `node`.

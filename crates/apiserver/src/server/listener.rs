@@ -15,9 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
-use coracle_api::user::UserInfo;
 use coracle_gather::Gather;
-use coracle_pki::tls::{not_after, peer_identity};
+use coracle_pki::tls::not_after;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -33,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 
+use crate::authentication::certificate_user;
 use crate::request::Peer;
 use crate::server::config::Limits;
 use crate::server::router::Router;
@@ -265,9 +265,7 @@ fn peer(address: SocketAddr, tls: Option<&rustls::ServerConnection>) -> Peer {
     let shown = tls.and_then(|tls| tls.peer_certificates()?.first());
     Peer {
         address,
-        certificate: shown
-            .and_then(peer_identity)
-            .map(|(name, groups)| Arc::new(UserInfo::new(name, groups))),
+        certificate: shown.and_then(certificate_user).map(Arc::new),
         not_after_s: shown.and_then(not_after).unwrap_or(0),
         is_plain: tls.is_none(),
     }

@@ -10,6 +10,7 @@ mod dispatch;
 mod frontend;
 mod head;
 mod mount;
+mod nodes;
 mod paths;
 mod proxy;
 mod streams;
@@ -278,7 +279,7 @@ impl Front {
         if is_stream(info) {
             self.authorize_request(&user, info).await?;
             let running = self.metrics.start_long(info.verb.as_str(), &info.group, self.known_plural(info));
-            let response = self.dispatch(parts, info, user, body).await?;
+            let response = self.dispatch_limited(parts, info, user, body).await?;
             let recorded = record.map(|record| record.until_end(response.status()));
             let response = self.until_stopped(response, (running, recorded));
             return Ok(websocket::carry(parts, info, response).await);
@@ -286,7 +287,7 @@ impl Front {
         let _seat = self.admit(&user, info).await?;
         let _running = self.metrics.start(info.verb.is_write());
         self.authorize_request(&user, info).await?;
-        let handled = self.dispatch(parts, info, user, body);
+        let handled = self.dispatch_limited(parts, info, user, body);
         match tokio::time::timeout(time, handled).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 0)),

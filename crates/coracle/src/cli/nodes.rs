@@ -90,6 +90,10 @@ pub struct NodeArgs {
     /// Let pods listen and connect as this machine does (hostNetwork).
     #[arg(long)]
     pub allow_host_network: bool,
+    /// This node may lose its link for long: its pods are not evicted, rollouts do not wait for it, and Services lead to
+    /// its own pods first. Sets the label coracle.dev/autonomous=true.
+    #[arg(long)]
+    pub autonomous: bool,
     /// Run the pods that the files of this directory describe, whatever the API server says.
     #[arg(long, value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
@@ -141,6 +145,7 @@ impl NodeArgs {
         Settings {
             allow_host_path: self.allow_host_path,
             allow_host_network: self.allow_host_network,
+            autonomous: self.autonomous,
             image_gc: self.image_gc.policy(),
             log_rotation: log_rotation::Policy {
                 max_bytes: self.container_log_max_size,

@@ -27,7 +27,13 @@ pub(super) async fn agent(arguments: cli::Agent) -> Result<()> {
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
     let urls = &arguments.server;
-    let membership = match (&arguments.kubeconfig, Membership::load(&keys, &node_name, urls)?) {
+    let known = match (Membership::load(&keys, &node_name, urls)?, &arguments.token) {
+        (Some(known), Some(token)) if known.yields_to(token).await? => {
+            Some(Membership::join(&keys, &node_name, &known.servers.urls(), token).await?)
+        }
+        (known, _) => known,
+    };
+    let membership = match (&arguments.kubeconfig, known) {
         (Some(kubeconfig), _) => given(kubeconfig, &keys, &node_name, urls)?,
         (None, Some(known)) => known,
         (None, None) => match &arguments.token {

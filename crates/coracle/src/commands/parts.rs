@@ -46,6 +46,7 @@ pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         network_endpoint: unix_path(&arguments.network_endpoint)?,
         cluster_domain: CLUSTER_DOMAIN.into(),
+        checkpoint: None,
     };
     let stop = CancellationToken::new();
     let informers = Informers::new(client.clone(), stop.clone());

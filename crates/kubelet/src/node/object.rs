@@ -111,6 +111,9 @@ pub(super) fn node(config: &Config) -> Node {
     ] {
         labels.insert(key.to_owned(), value.to_owned());
     }
+    if config.settings.autonomous {
+        labels.insert(coracle_plan::autonomy::LABEL.to_owned(), "true".to_owned());
+    }
     let (mut annotations, mut spec) = (BTreeMap::new(), NodeSpec::default());
     if let Some(fake) = &config.fake {
         labels.extend(FAKE_LABELS.map(|key| (key.to_owned(), "true".to_owned())));

@@ -35,8 +35,12 @@ pub(super) async fn set_up(
     if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.has_machine() {
         return Ok(());
     }
-    let sources = match volume_sources(workers, entry, state, spec).await {
-        Ok(sources) => Some(sources),
+    let fetched = match workers.node.is_alone() {
+        true => Ok(None),
+        false => volume_sources(workers, entry, state, spec).await.map(Some),
+    };
+    let sources = match fetched {
+        Ok(sources) => sources,
         // What is there from before goes on being used.
         Err(error) if error.is_outage() => None,
         Err(error) => return Err(error.into()),

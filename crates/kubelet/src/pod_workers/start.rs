@@ -204,6 +204,10 @@ async fn make_environment(
     let again = attempt > 0 || state.memory.failures.contains_key(&container.name);
     let since = if again { tokio::time::Instant::now() } else { state.since };
     let (config, uid, name) = (&workers.config, &entry.id.uid, &container.name);
+    if let Some(saved) = workers.node.is_alone().then(|| checkpoint::environment(config, uid, name)).flatten()
+    {
+        return Ok(saved);
+    }
     let mut sources = match workers.objects.fetch(&entry.id, &objects, since).await {
         Ok(sources) => sources,
         Err(error) => {
@@ -236,7 +240,8 @@ async fn make_environment(
         services: &visible,
     })
     .map_err(|e| config_error(e.to_string()))?;
-    if !objects.is_empty() {
+    // Also the variables of Services cannot be made again by a node that starts alone.
+    if !objects.is_empty() || config.outlives_masters {
         checkpoint::save_environment(config, uid, name, &made);
     }
     Ok(made)

@@ -4,6 +4,9 @@
 //! Signers and their rules are those of Kubernetes. One approval is our own: a node may have a
 //! server certificate for its name and nothing else, by which API server and other nodes know it.
 //! One with further names or addresses, as Kubernetes' own kubelet asks for, waits for a person.
+//!
+//! A node's certificates are bound to the uid of its Node, and end with it. For a node that joins, the Node is therefore
+//! created here, before its first certificate is signed.
 
 use std::sync::Arc;
 
@@ -13,9 +16,11 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestStatus,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
 use crate::action::{Plan, Write, WrittenPart};
+use crate::object;
 use crate::reason::Reason;
 
 /// Certificates of clients of the API.
@@ -31,7 +36,9 @@ const NODE: &str = "system:node:";
 /// Names that a node may not have: those of the API server, which the same authority signs for.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 /// Lifetime of a certificate unless a shorter one is asked for, in seconds.
-const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
+pub const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
+/// On a Node that was created for a request: the name of the request.
+const CREATED_FOR: &str = "coracle.dev/created-for-request";
 /// How long a request is kept after it was decided.
 const DECIDED_FOR: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
@@ -46,6 +53,8 @@ pub struct Signing {
     pub server: bool,
     /// How long it is good for, in seconds.
     pub lifetime_s: i64,
+    /// The uid of the Node that it is bound to.
+    pub node_uid: Option<String>,
 }
 
 /// A request, and what was found out for it.
@@ -55,8 +64,8 @@ pub struct Snapshot {
     pub request: Arc<CertificateSigningRequest>,
     /// Whether its author has the right that [`right`] names.
     pub is_allowed: bool,
-    /// Whether there is a Node of the name already.
-    pub is_known_node: bool,
+    /// The Node that [`node_of`] names.
+    pub node: Option<Arc<Node>>,
     /// The certificate, PEM, where [`signing`] says that there should be one; or why there is none.
     pub certificate: Option<Result<String, String>>,
 }
@@ -79,13 +88,13 @@ pub fn right(request: &CertificateSigningRequest) -> Option<&'static str> {
     }
 }
 
-/// What is to be signed for an approved request that has no certificate yet.
+/// What is to be signed for an approved request that has no certificate yet; nothing while the Node that it is to be
+/// bound to is missing.
 ///
 /// # Errors
 /// Why its signer refuses.
-pub fn signing(request: &CertificateSigningRequest) -> Result<Option<Signing>, String> {
-    let is_done = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
-    if is_done || !has(request, "Approved") || has(request, "Failed") || has(request, "Denied") {
+pub fn signing(request: &CertificateSigningRequest, node: Option<&Node>) -> Result<Option<Signing>, String> {
+    if !is_to_sign(request) {
         return Ok(None);
     }
     let usages = request.spec.usages.clone().unwrap_or_default();
@@ -101,7 +110,46 @@ pub fn signing(request: &CertificateSigningRequest) -> Result<Option<Signing>, S
     }
     let asked = request.spec.expiration_seconds.map_or(LIFETIME_S, i64::from);
     let lifetime_s = asked.clamp(600, LIFETIME_S);
-    Ok(Some(Signing { client: uses("client auth"), server: uses("server auth"), lifetime_s }))
+    let node_uid = node_uid(request, node);
+    if node_uid.is_none() && request.spec.signer_name == NODE_CLIENT {
+        return Ok(None);
+    }
+    Ok(Some(Signing { client: uses("client auth"), server: uses("server auth"), lifetime_s, node_uid }))
+}
+
+/// Whether a request is approved and has no certificate yet.
+#[must_use]
+pub fn is_to_sign(request: &CertificateSigningRequest) -> bool {
+    let is_done = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
+    !is_done && has(request, "Approved") && !has(request, "Failed") && !has(request, "Denied")
+}
+
+/// The uid that a node's certificate is bound to. A node that renews keeps the one that it has shown: a request that it
+/// left behind must not give it the next Node of its name.
+fn node_uid(request: &CertificateSigningRequest, node: Option<&Node>) -> Option<String> {
+    if request.spec.signer_name == CLIENT {
+        return None;
+    }
+    let is_own = request.spec.username == Some(read(request).ok()?.user);
+    let shown = request.spec.uid.clone().filter(|uid| is_own && !uid.is_empty());
+    shown.or_else(|| node?.metadata.uid.clone())
+}
+
+/// Whether a Node is somebody's. One that was created for a join that broke off is not.
+fn is_taken(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    object::annotation(&node.metadata, CREATED_FOR).is_none()
+        || info.is_some_and(|info| !info.kubelet_version.is_empty())
+}
+
+/// The Node that an approved request waits for.
+fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
+    let waits = is_to_sign(request) && request.spec.signer_name == NODE_CLIENT;
+    let name = node_of(request).filter(|_| waits && node_uid(request, None).is_none())?;
+    let annotations = [(CREATED_FOR.to_owned(), object::name(&request.metadata).to_owned())];
+    let metadata =
+        ObjectMeta { name: Some(name), annotations: Some(annotations.into()), ..ObjectMeta::default() };
+    Some(Node { metadata, ..Node::default() })
 }
 
 /// The node that a request would make its bearer.
@@ -208,13 +256,19 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.write(Write::update_status(&failed));
         }
         // An invitation is for new nodes: it must not make its bearer one that is there.
-        (None, Some("nodeclient")) if snapshot.is_known_node => plan.note(Reason::NodeExists),
+        (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_taken) => {
+            plan.note(Reason::NodeExists)
+        }
         (None, Some(right)) if snapshot.is_allowed => {
             let why = format!("its author may create certificatesigningrequests/{right}");
             let approved = with_condition(request, "Approved", "AutoApproved", why, now);
             plan.write(Write::update_part(&approved, WrittenPart::Approval));
         }
-        _ => {}
+        (None, _) => {
+            if let Some(node) = missing_node(request).filter(|_| snapshot.node.is_none()) {
+                plan.write(Write::create(&node));
+            }
+        }
     }
     plan
 }
@@ -244,7 +298,7 @@ mod tests {
         request: Arc<CertificateSigningRequest>,
         certificate: Option<Result<String, String>>,
     ) -> Snapshot {
-        Snapshot { request, is_allowed: true, is_known_node: false, certificate }
+        Snapshot { request, is_allowed: true, node: None, certificate }
     }
 
     #[test]
@@ -268,20 +322,42 @@ mod tests {
         };
         assert_eq!(object["status"]["conditions"][0]["type"], "Approved");
         let invited = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
-        let taken = Snapshot { is_known_node: true, ..snapshot(invited, None) };
+        let taken = Snapshot { node: Some(Arc::default()), ..snapshot(invited, None) };
         assert_eq!(plan(&taken, at(5)).writes().count(), 0, "a node that is there is not given away");
+    }
+
+    #[test]
+    fn a_nodes_certificate_is_bound_to_its_node() {
+        let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+        let joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, approved.clone());
+        assert_eq!(signing(&joining, None), Ok(None));
+        let first = plan(&snapshot(joining.clone(), None), at(5));
+        assert_eq!(
+            first.writes().map(|write| (write.verb(), write.name())).collect::<Vec<_>>(),
+            [("create", "n1")]
+        );
+
+        let mut node = missing_node(&joining).unwrap();
+        node.metadata.uid = Some("new".into());
+        assert!(!is_taken(&node), "a join that broke off can be repeated");
+        let bound = |request| signing(request, Some(&node)).unwrap().unwrap().node_uid;
+        assert_eq!(bound(&joining).as_deref(), Some("new"));
+        let mut left_behind = Arc::unwrap_or_clone(request(NODE_CLIENT, "system:node:n1", PLAIN, approved));
+        left_behind.spec.uid = Some("old".into());
+        assert_eq!(bound(&left_behind).as_deref(), Some("old"));
+        assert_eq!(missing_node(&left_behind), None);
     }
 
     #[test]
     fn what_is_approved_is_signed_once_and_then_goes() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": "1970-01-01T00:00:09Z"}]});
         let asked = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
-        let wanted = Signing { client: false, server: true, lifetime_s: LIFETIME_S };
-        assert_eq!(signing(&asked), Ok(Some(wanted)));
-        assert!(matches!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone())), Ok(Some(_))));
-        assert!(signing(&request(NODE_SERVER, "ann", PLAIN, approved.clone())).is_err());
-        assert!(signing(&request(NODE_CLIENT, "ann", WIDE, approved.clone())).is_err());
-        assert_eq!(signing(&request("example.com/signer", "ann", WIDE, approved)), Ok(None));
+        let wanted = Signing { client: false, server: true, lifetime_s: LIFETIME_S, node_uid: None };
+        assert_eq!(signing(&asked, None), Ok(Some(wanted)));
+        assert!(matches!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone()), None), Ok(Some(_))));
+        assert!(signing(&request(NODE_SERVER, "ann", PLAIN, approved.clone()), None).is_err());
+        assert!(signing(&request(NODE_CLIENT, "ann", WIDE, approved.clone()), None).is_err());
+        assert_eq!(signing(&request("example.com/signer", "ann", WIDE, approved), None), Ok(None));
         let signed = plan(&snapshot(asked.clone(), Some(Ok("PEM".into()))), at(10));
         let Some(Write::Update { part: WrittenPart::Status, object, .. }) = signed.writes().next() else {
             panic!()

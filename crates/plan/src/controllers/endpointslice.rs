@@ -133,7 +133,8 @@ impl<'a> Backend<'a> {
             pod,
             addresses,
             ports,
-            serving,
+            // Not ready for others, but its own node can tell it from one that has failed.
+            serving: serving || crate::autonomy::serves_away(pod),
             terminating,
             ready: always || (serving && !terminating),
             hostname: hostname(service, pod),

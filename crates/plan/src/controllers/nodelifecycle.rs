@@ -4,7 +4,7 @@
 //! clock) has its node's conditions set to `Unknown` and its pods to not ready. Conditions become
 //! taints: the scheduler heeds `NoSchedule`, and pods that do not tolerate a `NoExecute` taint
 //! are deleted, at once or after their tolerationSeconds. How soon a node that is not ready gets the latter
-//! depends on how the others are: see [`zones`].
+//! depends on how the others are: see [`zones`]. An [autonomous](crate::autonomy) node never gets it.
 
 mod eviction;
 #[cfg(test)]
@@ -19,6 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
 use crate::action::{Patch, Plan, Severity, Target, Write, WrittenPart};
+use crate::autonomy;
 use crate::object;
 use crate::reason::Reason;
 pub use zones::{Admission, Zones};
@@ -94,9 +95,13 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.requeue(silent_at);
     }
     let ready = condition(node, "Ready").map_or("", |ready| ready.status.as_str());
-    if ready != "True" {
-        for pod in snapshot.pods.iter().filter(|pod| object::is_ready(pod)) {
-            plan.write(not_ready(pod, now));
+    if autonomy::is_node_away(node) {
+        let unmarked =
+            snapshot.pods.iter().filter(|pod| !object::is_finished(pod) && !autonomy::is_pod_away(pod));
+        unmarked.for_each(|pod| plan.write(not_ready(pod, autonomy::AWAY, now)));
+    } else if ready != "True" {
+        for pod in snapshot.pods.iter().filter(|pod| object::is_ready(pod) || autonomy::is_pod_away(pod)) {
+            plan.write(not_ready(pod, "NodeNotReady", now));
         }
     }
     if let Admission::Withheld { until, event } = &snapshot.admission {
@@ -105,7 +110,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         }
         until.iter().for_each(|until| plan.requeue(*until));
     }
-    let evicts = snapshot.admission == Admission::Granted;
+    let evicts = snapshot.admission == Admission::Granted && !autonomy::is_autonomous(node);
     if let Some(patch) = taint_patch(node, ready, evicts, now) {
         let taints = patch["spec"]["taints"].as_array();
         if !taints.is_some_and(|taints| taints.iter().any(|taint| taint["effect"] == NO_EXECUTE)) {
@@ -150,11 +155,11 @@ fn silenced(node: &Node, now: Timestamp) -> Option<Node> {
 }
 
 /// The write that tells the world that a pod no longer answers.
-fn not_ready(pod: &Pod, now: Timestamp) -> Write {
+fn not_ready(pod: &Pod, reason: &str, now: Timestamp) -> Write {
     let condition = PodCondition {
         type_: "Ready".to_owned(),
         status: "False".to_owned(),
-        reason: Some("NodeNotReady".to_owned()),
+        reason: Some(reason.to_owned()),
         last_transition_time: Some(Time(now)),
         ..PodCondition::default()
     };

@@ -7,6 +7,9 @@
 //! the user. Each pod has the claims that the set's claim templates ask for; they stay when it goes,
 //! unless the set says otherwise.
 //!
+//! A pod whose node is [away](crate::autonomy) keeps its name and its revision until the node is back. No other pod waits
+//! for it.
+//!
 //! One thing is better than in kube-controller-manager: where `OrderedReady` would wait for ever for a pod
 //! that cannot start, and a rolling update has another revision for it, it is replaced, so that a broken rollout
 //! ends with `kubectl rollout undo` alone.

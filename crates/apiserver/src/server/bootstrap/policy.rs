@@ -104,6 +104,11 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
             "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
             vec![group("system:nodes")],
         ),
+        (
+            "system:coracle:node-returner",
+            "system:coracle:node-returner",
+            vec![group("system:unauthenticated")],
+        ),
         ("system:coracle:node-server-renewal", "system:coracle:selfnodeserver", vec![group("system:nodes")]),
         (
             "system:coracle:master-joiner",

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_plan::node_access::node_of;
 use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -32,6 +33,13 @@ impl Access<'_> {
     #[must_use]
     pub fn user(&self) -> &UserInfo {
         &self.user
+    }
+
+    /// Whether the user is a node and a pod that was bound to it names an image that `is_meant` accepts.
+    #[must_use]
+    pub fn runs_image(&self, is_meant: &dyn Fn(&str) -> bool) -> bool {
+        let node = node_of(&self.user.name, &self.user.groups);
+        node.zip(self.front.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_meant))
     }
 
     /// Whether the user may `verb` a resource that need not exist in the API. Without a namespace it is

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
 };
 
+use crate::autonomy::is_node_away;
 use crate::node_selector::{matches_required, named_nodes};
 use crate::taint::tolerates;
 
@@ -59,7 +60,9 @@ pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
             !tolerations.into_iter().any(|one| tolerates(one, taint))
         })
     };
-    Fit { takes: !keeps_out(&["NoSchedule", "NoExecute"]), may_stay: !keeps_out(&["NoExecute"]) }
+    // Also where all taints are tolerated: a rollout would wait for a node that is away.
+    let takes = !keeps_out(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
+    Fit { takes, may_stay: !keeps_out(&["NoExecute"]) }
 }
 
 /// Has the scheduler put the pod on this node. What the template requires of nodes was looked at

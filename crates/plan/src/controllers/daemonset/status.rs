@@ -4,6 +4,7 @@ use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 use super::{Cx, NodePods};
 use crate::action::Plan;
+use crate::autonomy::is_node_away;
 use crate::object;
 
 /// The status that the places amount to. The oldest pod of a node speaks for it, an updated one
@@ -14,7 +15,7 @@ pub(super) fn of(cx: &Cx<'_>, places: &[NodePods<'_>], collisions: i32, plan: &m
     for place in places {
         let here: Vec<_> = place.running().collect();
         if !place.fit.takes {
-            status.number_misscheduled += i32::from(!here.is_empty());
+            status.number_misscheduled += i32::from(!here.is_empty() && !is_node_away(place.node));
             continue;
         }
         status.desired_number_scheduled += 1;

@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet};
 
 use super::{DESIRED_REPLICAS, Limits, MAX_REPLICAS, Member, Snapshot, history, revision, status};
 use crate::action::Plan;
+use crate::autonomy::is_pod_away;
 use crate::object;
 use crate::reason::Reason;
 
@@ -208,7 +209,7 @@ impl<'a> Rollout<'a> {
         self.snapshot.pods.iter().any(|pod| {
             let owner = object::controller_of(&pod.metadata).map(|owner| owner.uid.as_str());
             let ours = self.old.iter().any(|old| Some(object::uid(&old.set.metadata)) == owner);
-            ours && owner != new_uid && !object::is_finished(pod)
+            ours && owner != new_uid && !object::is_finished(pod) && !is_pod_away(pod)
         })
     }
 

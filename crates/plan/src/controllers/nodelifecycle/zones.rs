@@ -15,6 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 
 use super::condition;
+use crate::autonomy::is_autonomous;
 use crate::object;
 
 /// How long after a change of nodes' readiness zones are reviewed (`--node-monitor-period`). No node is emptied
@@ -172,7 +173,8 @@ impl Zones {
             (zone.size, zone.unready) = (0, 0);
         }
         let mut before = std::mem::take(&mut self.unready);
-        for node in nodes {
+        // That devices are away says nothing about their zone, and they are never emptied.
+        for node in nodes.iter().filter(|node| !is_autonomous(node)) {
             let zone = self.zones.entry(zone_of(node)).or_default();
             let is_unready = !is_ready(node);
             if object::label(&node.metadata, EXCLUDED).is_none() {

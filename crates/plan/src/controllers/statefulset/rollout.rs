@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{Claims, identity, retention, revision_of};
 use crate::action::{Narration, Plan, Severity, Write};
+use crate::autonomy::is_pod_away;
 use crate::controllers::history;
 use crate::object;
 use crate::reason::Reason;
@@ -62,6 +63,9 @@ impl Rollout<'_> {
                 }
                 continue;
             };
+            if is_pod_away(pod) && !object::is_finished(pod) {
+                continue;
+            }
             let name = object::name(&pod.metadata);
             if object::is_deleting(&pod.metadata) {
                 plan.note(Reason::WaitsForEnd(name.to_string()));
@@ -99,7 +103,9 @@ impl Rollout<'_> {
         let mut surplus: Vec<(i32, &Pod)> = pods
             .iter()
             .filter_map(|pod| Some((identity::ordinal_of(self.set, pod)?, *pod)))
-            .filter(|(ordinal, _)| self.is_surplus(*ordinal))
+            .filter(|(ordinal, pod)| {
+                self.is_surplus(*ordinal) && !(is_pod_away(pod) && object::is_deleting(&pod.metadata))
+            })
             .collect();
         surplus.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
         let ill = surplus.iter().filter(|(_, pod)| !self.is_available(pod, plan));
@@ -132,7 +138,7 @@ impl Rollout<'_> {
         let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         let ordinal = |at: i32| self.start().saturating_add(at);
         let all = (0..self.size()).rev().filter_map(|at| Some((at, find(self.set, pods, ordinal(at))?)));
-        let all: Vec<(i32, &Pod)> = all.collect();
+        let all: Vec<(i32, &Pod)> = all.filter(|(_, pod)| !is_pod_away(pod)).collect();
         let Some(most) = most else { return self.replace_next(&all, work, plan) };
         let most = object::scaled(most, self.size(), false).max(1);
         let away = all.iter().filter(|(_, pod)| !self.is_available(pod, plan)).count();

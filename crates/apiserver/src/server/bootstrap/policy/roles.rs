@@ -77,6 +77,8 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ("system:kube-scheduler", None, SCHEDULER),
     ("system:kube-controller-manager", None, CONTROLLER_MANAGER),
     ("system:coracle:master-joiner", None, "post | /coracle/v1/masters"),
+    // Everybody has it: the request itself proves a node whose certificate has expired.
+    ("system:coracle:node-returner", None, "post | /coracle/v1/node-certificates"),
     ("system:coracle:controllers", None, CORACLE_CONTROLLERS),
     // Beside `system:node`, what a node may do with what is its own: volumes are folders of nodes here.
     ("system:coracle:node", None, "get list patch watch | core | persistentvolumes"),
@@ -256,7 +258,7 @@ const CONTROLLER_MANAGER: &str = "\
 const CORACLE_CONTROLLERS: &str = "\
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
-    create | core | namespaces secrets
+    create | core | namespaces nodes secrets
     create | networking.k8s.io | ingressclasses
     create | rbac.authorization.k8s.io | rolebindings roles
     create | apps | controllerrevisions replicasets

@@ -1,0 +1,76 @@
+//! Client certificates that are bound to a Node. Their subject has the Node's uid, and they prove nothing from the
+//! moment in which that Node is deleted: this is how a stolen device is revoked.
+
+use std::sync::Arc;
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_plan::node_access::node_of;
+use http::request::Parts;
+use rustls::pki_types::CertificateDer;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::request::Peer;
+use crate::resources::Lister;
+use crate::storage::Object;
+
+/// The user of a certificate that TLS has verified.
+pub(crate) fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
+    let (name, groups) = coracle_pki::tls::peer_identity(certificate)?;
+    let uid = coracle_pki::nodes::uid(certificate).unwrap_or_default();
+    Some(UserInfo { uid, ..UserInfo::new(name, groups) })
+}
+
+/// The Node that the certificate of a connection is bound to.
+#[derive(Debug, Clone)]
+pub(crate) struct BoundNode(Arc<UserInfo>);
+
+impl BoundNode {
+    /// That of a request, whomever it impersonates.
+    pub(crate) fn of(parts: &Parts) -> Option<Self> {
+        let user = parts.extensions.get::<Peer>()?.certificate.as_ref()?;
+        (!user.uid.is_empty() && node_of(&user.name, &user.groups).is_some()).then(|| Self(Arc::clone(user)))
+    }
+
+    /// The Node's name.
+    pub(crate) fn name(&self) -> &str {
+        node_of(&self.0.name, &self.0.groups).unwrap_or_default()
+    }
+
+    /// Whether `node` is this very Node, and nobody has asked for its deletion.
+    pub(crate) fn is(&self, node: &Object) -> bool {
+        #[derive(Deserialize)]
+        struct Node {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Metadata {
+            uid: String,
+            deletion_timestamp: Option<IgnoredAny>,
+        }
+        serde_json::from_slice(node.json()).is_ok_and(|Node { metadata }| {
+            metadata.uid == self.0.uid && metadata.deletion_timestamp.is_none()
+        })
+    }
+
+    /// Checks that the Node exists.
+    ///
+    /// # Errors
+    /// 401 if it does not; the store's, if that cannot tell.
+    pub(crate) async fn check(&self, lister: &Lister) -> Result<(), Status> {
+        let Some(cached) = lister.lookup("", "nodes", "", self.name()).await? else {
+            return Err(Status::unauthorized());
+        };
+        if self.is(&cached) {
+            return Ok(());
+        }
+        // The cache may still have the Node that had the name before.
+        match Box::pin(lister.lookup_newest("", "nodes", "", self.name())).await {
+            Ok(newest) if self.is(&newest) => Ok(()),
+            Err(status) if status.code != 404 => Err(status),
+            _ => Err(Status::unauthorized()),
+        }
+    }
+}

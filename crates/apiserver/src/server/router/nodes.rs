@@ -1,0 +1,143 @@
+//! What holds for a node beyond its roles. A node acts as `system:kube-proxy` for routing, NetworkPolicies and its
+//! gateway, and roles cannot tell one node from another there. So here:
+//!
+//! - pods are shown to it only as far as NetworkPolicies need them: no environment, commands or annotations;
+//! - gateways' certificates go only to nodes that are to have them;
+//! - its streams send nothing more once its Node is deleted, or it has lost the right to those certificates.
+
+use axum::body::Body;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_plan::autonomy::{GATEWAY_CERTIFICATES, gets_gateway_certificates};
+use coracle_plan::networkpolicy::redacted;
+use coracle_plan::node_access::node_of;
+use futures::{StreamExt as _, future};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode};
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
+
+use super::Front;
+use crate::authentication::BoundNode;
+use crate::request::{Peer, RequestInfo, Verb};
+use crate::storage::Object;
+
+/// Who nodes are when they read of others.
+const PROXY: &str = "system:kube-proxy";
+
+impl Front {
+    /// [`Front::dispatch`], within the limits of a node if one asks.
+    pub(super) async fn dispatch_limited(
+        &self,
+        parts: &Parts,
+        info: &RequestInfo,
+        user: UserInfo,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
+        let certificate = parts.extensions.get::<Peer>().and_then(|peer| peer.certificate.as_deref());
+        let node = certificate.and_then(|own| node_of(&own.name, &own.groups));
+        let reads =
+            |plural| node.is_some() && user.name == PROXY && info.group.is_empty() && info.plural == plural;
+        let (reads_pods, reads_secrets) = (reads("pods"), reads("secrets"));
+        if reads_secrets {
+            let own = self.registry.lister().lookup("", "nodes", "", node.unwrap_or_default()).await?;
+            if !own.is_some_and(|own| has_certificates(&own)) {
+                let why = format!(
+                    "this node gets no certificates of gateways; see the label {GATEWAY_CERTIFICATES}"
+                );
+                return Err(Status::forbidden("", "secrets", "", why));
+            }
+        }
+        let plain = reads_pods.then(|| for_plain_json(parts));
+        let mut response = self.dispatch(plain.as_ref().unwrap_or(parts), info, user, body).await?;
+        if reads_pods && response.status() == StatusCode::OK {
+            response = Box::pin(redact(response, info.verb == Verb::Watch)).await?;
+        }
+        Ok(match BoundNode::of(parts).filter(|_| info.verb == Verb::Watch) {
+            Some(node) => response.map(|body| self.until_revoked(body, node, reads_secrets)),
+            None => response,
+        })
+    }
+
+    /// Looks at the Node before each piece of a stream, which costs idle streams nothing.
+    fn until_revoked(&self, body: Body, node: BoundNode, needs_certificates: bool) -> Body {
+        let relations = self.authorizer.relations().cloned();
+        let mut checked_revision = None;
+        let mut is_allowed = move || {
+            let own = relations.as_ref().and_then(|relations| relations.node(node.name()));
+            own.is_some_and(|own| {
+                checked_revision.replace(own.revision) == Some(own.revision)
+                    || (node.is(&own) && (!needs_certificates || has_certificates(&own)))
+            })
+        };
+        Body::from_stream(body.into_data_stream().take_while(move |_| future::ready(is_allowed())))
+    }
+}
+
+fn has_certificates(node: &Object) -> bool {
+    gets_gateway_certificates(|key| node.facts.label(key))
+}
+
+/// The same request for uncompressed JSON: no Table, no protobuf.
+fn for_plain_json(parts: &Parts) -> Parts {
+    let mut parts = parts.clone();
+    parts.headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+    parts.headers.remove(ACCEPT_ENCODING);
+    parts
+}
+
+/// Redacts a list of pods, or the events of a watch. What cannot be read ends the answer.
+async fn redact(response: Response<Body>, is_watch: bool) -> Result<Response<Body>, Status> {
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(CONTENT_LENGTH);
+    if !is_watch {
+        // This server's own answer, which it holds whole anyway.
+        let whole = axum::body::to_bytes(body, usize::MAX).await.map_err(Status::internal)?;
+        return Ok(Response::from_parts(head, redact_list(&whole).map_err(Status::internal)?.into()));
+    }
+    let mut rest = Vec::new();
+    let events = body.into_data_stream().map(move |piece| {
+        rest.extend_from_slice(&piece?);
+        let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let events = redact_events(&rest[..whole]).map_err(axum::Error::new);
+        rest.drain(..whole);
+        events
+    });
+    Ok(Response::from_parts(head, Body::from_stream(events)))
+}
+
+fn redact_list(json: &[u8]) -> serde_json::Result<Vec<u8>> {
+    let mut answer: Value = serde_json::from_slice(json)?;
+    match answer.get_mut("items").and_then(Value::as_array_mut) {
+        Some(items) => items.iter_mut().try_for_each(redact_pod)?,
+        None => redact_pod(&mut answer)?,
+    }
+    serde_json::to_vec(&answer)
+}
+
+fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Event {
+        /// First: informers read the object by it.
+        #[serde(rename = "type")]
+        kind: String,
+        object: Value,
+    }
+    let mut out = Vec::new();
+    for event in serde_json::Deserializer::from_slice(lines).into_iter::<Event>() {
+        let mut event = event?;
+        if event.kind != "ERROR" {
+            redact_pod(&mut event.object)?;
+        }
+        serde_json::to_writer(&mut out, &event)?;
+        out.push(b'\n');
+    }
+    Ok(out.into())
+}
+
+fn redact_pod(pod: &mut Value) -> serde_json::Result<()> {
+    *pod = serde_json::to_value(redacted(serde_json::from_value::<Pod>(pod.take())?))?;
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Events that wait for an API server, ordered by time, in memory and in a file of JSON lines.
+//!
+//! The file is appended to, and removed when all is written. After a restart some of its events may be written again;
+//! the API server knows them by their names.
+
+use std::collections::VecDeque;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use super::Note;
+
+/// Notes that are kept; beyond it the oldest is dropped. The file has twice as many at most, some 3 MB.
+const NOTES_MAX: usize = 1000;
+
+pub(super) struct Spool {
+    path: PathBuf,
+    notes: VecDeque<Note>,
+    /// Lines in the file.
+    lines: usize,
+}
+
+impl Spool {
+    /// With what an earlier run has left. A line that a loss of power has cut is skipped.
+    pub(super) fn open(path: PathBuf) -> Self {
+        let bytes = fs::read(&path).unwrap_or_default();
+        let mut spool = Self { path, notes: VecDeque::new(), lines: 0 };
+        for note in bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()) {
+            spool.insert(note);
+            spool.lines += 1;
+        }
+        spool
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.notes.is_empty()
+    }
+
+    pub(super) fn oldest(&self) -> Option<&Note> {
+        self.notes.front()
+    }
+
+    pub(super) fn remove_oldest(&mut self) {
+        self.notes.pop_front();
+        if self.notes.is_empty() {
+            // If it stays, its events are offered once more.
+            let _ = fs::remove_file(&self.path);
+            self.lines = 0;
+        }
+    }
+
+    /// Adds a note; whether another had to go for it.
+    pub(super) fn push(&mut self, note: Note) -> bool {
+        let mut saved = append(&self.path, [&note]);
+        self.lines += 1;
+        let has_dropped = self.insert(note);
+        if self.lines >= 2 * NOTES_MAX {
+            saved = self.rewrite();
+        }
+        if let Err(error) = saved {
+            tracing::debug!(path = %self.path.display(), %error, "an event is kept in memory only");
+        }
+        has_dropped
+    }
+
+    fn insert(&mut self, note: Note) -> bool {
+        let at = self.notes.partition_point(|known| known.at <= note.at);
+        self.notes.insert(at, note);
+        self.notes.len() > NOTES_MAX && self.notes.pop_front().is_some()
+    }
+
+    fn rewrite(&mut self) -> io::Result<()> {
+        let fresh = self.path.with_extension("new");
+        // It is there only after a crash.
+        let _ = fs::remove_file(&fresh);
+        append(&fresh, &self.notes)?;
+        self.lines = self.notes.len();
+        fs::rename(fresh, &self.path)
+    }
+}
+
+/// Times with all their digits, of which the names of Events are made.
+pub(super) mod nanoseconds {
+    use jiff::Timestamp;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(time: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i128(time.as_nanosecond())
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+        Timestamp::from_nanosecond(i128::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+fn append<'a>(path: &Path, notes: impl IntoIterator<Item = &'a Note>) -> io::Result<()> {
+    let mut lines = Vec::new();
+    for note in notes {
+        // In front, so that a line which was cut does not spoil the next.
+        lines.push(b'\n');
+        serde_json::to_writer(&mut lines, note)?;
+    }
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(&lines)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::events::Type;
+
+    fn note(second: usize) -> Note {
+        Note {
+            regarding: Default::default(),
+            kind: Type::Normal,
+            reason: second.to_string(),
+            message: String::new(),
+            at: jiff::Timestamp::from_second(second.try_into().unwrap()).unwrap(),
+            instance: String::new(),
+        }
+    }
+
+    #[test]
+    fn the_newest_notes_outlast_a_restart_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events");
+        fs::write(&path, "{\"cut").unwrap();
+        let mut spool = Spool::open(path.clone());
+        // Pairs in the wrong order, as when warnings overtake others.
+        (0..3 * NOTES_MAX + 10).for_each(|second| _ = spool.push(note(second ^ 1)));
+        assert!(fs::read_to_string(&path).unwrap().lines().count() <= 2 * NOTES_MAX);
+
+        let mut spool = Spool::open(path.clone());
+        for second in 2 * NOTES_MAX + 10..3 * NOTES_MAX + 10 {
+            assert_eq!(spool.oldest().unwrap().reason, second.to_string());
+            spool.remove_oldest();
+        }
+        assert!(spool.is_empty() && !path.exists());
+    }
+}

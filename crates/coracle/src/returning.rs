@@ -1,0 +1,106 @@
+//! How a node whose certificate has expired returns by its key. TLS refuses that certificate, so the node asks without
+//! one, and sends it along with a request that is signed by the same key.
+//!
+//! A master signs the request if the certificate is the cluster's and the Node that it is bound to still exists. The new
+//! certificate is for the same key: whoever repeats another's request gets nothing that is of use.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use coracle_apiserver::Extension;
+use coracle_pki::nodes::renewed_subject;
+use coracle_pki::{Pki, Usage};
+use coracle_plan::controllers::certificates::LIFETIME_S;
+use coracle_plan::node_access::node_of;
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const PATH: &str = "/coracle/v1/node-certificates";
+
+/// What a node sends; both PEM.
+#[derive(Serialize, Deserialize)]
+struct Renewal {
+    certificate: String,
+    request: String,
+}
+
+/// Asks a master; the new certificate, PEM.
+pub(crate) async fn ask(
+    client: &kube::Client,
+    cert_pem: &str,
+    request: String,
+) -> Result<String, kube::Error> {
+    #[derive(Deserialize)]
+    struct Answer {
+        certificate: String,
+    }
+    let body = serde_json::to_vec(&Renewal { certificate: cert_pem.to_owned(), request });
+    let request = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
+    let request = request.body(body.map_err(kube::Error::SerdeError)?).map_err(kube::Error::HttpError)?;
+    Ok(client.request::<Answer>(request).await?.certificate)
+}
+
+/// A master's side.
+pub(crate) struct NodeReturns {
+    pki: Arc<Pki>,
+    /// Weak, since the API server that it calls holds this.
+    client: OnceLock<Weak<kube::Client>>,
+}
+
+impl NodeReturns {
+    pub(crate) fn new(pki: Arc<Pki>) -> Self {
+        Self { pki, client: OnceLock::new() }
+    }
+
+    /// Reads Nodes through this client, for as long as the caller keeps it.
+    pub(crate) fn connect(&self, client: &Arc<kube::Client>) {
+        self.client.get_or_init(|| Arc::downgrade(client));
+    }
+
+    async fn renew(&self, asked: Renewal) -> Result<String, Status> {
+        let refused = |why: String| Status::failure(401, "Unauthorized", why);
+        let subject = renewed_subject(self.pki.ca_pem(), &asked.certificate, &asked.request);
+        let subject = subject.map_err(|error| refused(error.to_string()))?;
+        let Some((name, uid)) = node_of(&subject.user, &subject.groups).zip(subject.uid.as_deref()) else {
+            return Err(refused("the certificate is bound to no Node: join with a new token".to_owned()));
+        };
+        let client = self.client.get().and_then(Weak::upgrade);
+        let client = client.ok_or_else(|| Status::internal("this master is starting or stopping"))?;
+        let node = Api::<Node>::all((*client).clone()).get_opt(name).await.map_err(Status::internal)?;
+        let node = node.map(|node| node.metadata).filter(|meta| meta.deletion_timestamp.is_none());
+        if node.and_then(|meta| meta.uid).as_deref() != Some(uid) {
+            return Err(refused(format!("Node {name} was deleted: join with a new token")));
+        }
+        let signed = self.pki.sign_with_uid(&asked.request, Usage::Client, LIFETIME_S, Some(uid));
+        let signed = signed.map_err(|error| refused(error.to_string()))?;
+        tracing::info!(node = name, "a node has returned by its key");
+        Ok(signed)
+    }
+}
+
+impl Extension for NodeReturns {
+    fn path(&self) -> &str {
+        PATH
+    }
+
+    fn answer(
+        &self,
+        method: Method,
+        _: UserInfo,
+        body: Value,
+    ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
+        Box::pin(async move {
+            if method != Method::POST {
+                return Err(Status::method_unknown());
+            }
+            let asked =
+                serde_json::from_value(body).map_err(|error| Status::bad_request(error.to_string()))?;
+            Ok((StatusCode::CREATED, json!({ "certificate": self.renew(asked).await? })))
+        })
+    }
+}

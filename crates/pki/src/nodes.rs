@@ -1,0 +1,149 @@
+//! Certificates that are bound to a Node: their subject has its uid, so they end with it.
+//!
+//! Whoever holds the key of such a certificate can prove that after the certificate has expired, by a request that is
+//! signed with the same key. Whether the Node still exists is for the caller to find out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationRequest};
+
+use crate::{Error, tls};
+
+/// The attribute of a subject that Kubernetes reads a user's uid from.
+pub(crate) const UID_OID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
+
+/// The subject of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subject {
+    /// The common name.
+    pub user: String,
+    /// The organisations.
+    pub groups: Vec<String>,
+    /// The uid, if it has one.
+    pub uid: Option<String>,
+}
+
+/// The uid in the subject of a certificate that TLS has verified already.
+#[must_use]
+pub fn uid(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
+    let mut attributes = parsed.subject().iter_attributes();
+    let found = attributes.find(|one| one.attr_type().iter().is_some_and(|arcs| arcs.eq(UID_OID)))?;
+    found.as_str().ok().map(str::to_owned)
+}
+
+/// The subject of a client certificate of the authority `ca_pem`, expired or not, if the request (PKCS#10) is for the
+/// same key and subject and asks for nothing else. [`Pki::sign`](crate::Pki::sign) verifies the request's signature.
+///
+/// # Errors
+/// [`Error::Refused`], [`Error::Tls`] for a certificate of another authority or usage, [`Error::Pem`].
+pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Result<Subject, Error> {
+    let unreadable = || Error::Pem { what: "certificate" };
+    let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
+    let (_, certificate) = X509Certificate::from_der(der.as_ref()).map_err(|_| unreadable())?;
+    let last_second = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(tls::roots(ca_pem)?), tls::provider());
+    let then = UnixTime::since_unix_epoch(Duration::from_secs(last_second));
+    verifier.build()?.verify_client_cert(&der, &[], then)?;
+
+    let (user, groups) = tls::peer_identity(&der).ok_or_else(unreadable)?;
+    with_request(request_pem, |request| {
+        let info = &request.certification_request_info;
+        if info.subject_pki.raw != certificate.public_key().raw {
+            return Err(Error::Refused("it is for another key than the certificate"));
+        }
+        let names = info.subject.iter_common_name().map(|one| one.as_str().ok());
+        let organisations = info.subject.iter_organization().map(|one| one.as_str().ok());
+        let is_same =
+            names.eq([Some(user.as_str())]) && organisations.eq(groups.iter().map(|one| Some(one.as_str())));
+        if !is_same || request.requested_extensions().is_some_and(|mut all| all.next().is_some()) {
+            return Err(Error::Refused("it asks for other names than the certificate has"));
+        }
+        Ok(())
+    })?;
+    Ok(Subject { user, groups, uid: uid(&der) })
+}
+
+/// Refuses a request with several common names: approval goes by the first, and the certificate would get the last.
+pub(crate) fn refuse_ambiguous(request_pem: &str) -> Result<(), Error> {
+    with_request(request_pem, |request| {
+        match request.certification_request_info.subject.iter_common_name().count() {
+            0 | 1 => Ok(()),
+            _ => Err(Error::Refused("its subject has several common names")),
+        }
+    })
+}
+
+fn with_request(
+    request_pem: &str,
+    check: impl FnOnce(&X509CertificationRequest<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let unreadable = || Error::Pem { what: "certificate request" };
+    // Parsers differ in which of several blocks they take.
+    if request_pem.matches("-----BEGIN").count() > 1 {
+        return Err(Error::Refused("it has several PEM blocks"));
+    }
+    let der =
+        CertificateSigningRequestDer::from_pem_slice(request_pem.as_bytes()).map_err(|_| unreadable())?;
+    check(&X509CertificationRequest::from_der(der.as_ref()).map_err(|_| unreadable())?.1)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+
+    use super::*;
+    use crate::{CertRequest, Pki, Usage};
+
+    fn node(name: &str) -> CertRequest {
+        CertRequest::client(&format!("system:node:{name}"), Some("system:nodes"))
+    }
+
+    /// A request whose subject has these attributes.
+    fn request_of(attributes: &[(DnType, &str)]) -> String {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        for (kind, value) in attributes {
+            params.distinguished_name.push(kind.clone(), *value);
+        }
+        params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+    }
+
+    #[test]
+    fn an_expired_certificate_is_renewed_for_its_own_key_and_name_only() {
+        let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let (request, key) = node("a").to_pkcs10().unwrap();
+        let expired = pki.sign_with_uid(&request, Usage::Client, -60, Some("u")).unwrap();
+        let subject = renewed_subject(pki.ca_pem(), &expired, &request).unwrap();
+        assert_eq!((subject.user.as_str(), subject.uid.as_deref()), ("system:node:a", Some("u")));
+
+        let with_host = CertRequest { sans: vec!["kubernetes".into()], ..node("a") };
+        let as_master = CertRequest::client("system:node:a", Some("system:masters"));
+        for wrong in [node("b"), with_host, as_master] {
+            assert!(renewed_subject(pki.ca_pem(), &expired, &wrong.to_pkcs10_with(&key).unwrap()).is_err());
+        }
+        assert!(renewed_subject(pki.ca_pem(), &expired, &node("a").to_pkcs10().unwrap().0).is_err());
+        assert!(renewed_subject(other.ca_pem(), &expired, &request).is_err());
+        let serving = pki.sign_with_uid(&request, Usage::Server, 60, Some("u")).unwrap();
+        assert!(renewed_subject(pki.ca_pem(), &serving, &request).is_err());
+    }
+
+    #[test]
+    fn a_request_chooses_neither_its_uid_nor_a_second_name() {
+        let pki = Pki::load_or_create(None).unwrap();
+        let own = (DnType::CommonName, "system:node:a");
+        let with_uid = request_of(&[own.clone(), (DnType::CustomDnType(UID_OID.to_vec()), "chosen")]);
+        for given in [None, Some("u")] {
+            let signed = pki.sign_with_uid(&with_uid, Usage::Client, 60, given).unwrap();
+            assert_eq!(uid(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap()).as_deref(), given);
+        }
+        let twice =
+            request_of(&[own, (DnType::CustomDnType(vec![2, 5, 4, 3]), "system:kube-controller-manager")]);
+        assert!(matches!(pki.sign(&twice, Usage::Client, 60), Err(Error::Refused(_))));
+    }
+}

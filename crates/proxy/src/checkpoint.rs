@@ -1,0 +1,84 @@
+//! The last routing on disk, so that a node which starts without an API server has its Services, names and
+//! NetworkPolicies. Pods keep their addresses across a restart, so it still holds for them.
+//!
+//! The file is one `SyncRequest` in protobuf, replaced as a whole. It is written only when it would differ, and at a
+//! bounded rate: devices have flash that wears out.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use coracle_cri::network::v1::SyncRequest;
+use prost::Message as _;
+use tokio::sync::watch;
+
+/// Bytes that are written per second, on average: after each write there is a pause by its size. In a large cluster
+/// that keeps changing, the file is minutes behind.
+const WRITE_BYTES_PER_S: u64 = 1024;
+/// Changes that come within this time are written together.
+const SETTLE: Duration = Duration::from_millis(200);
+/// The generation of what is restored: older than any other, so it never replaces what a network has.
+const OLDEST: u64 = 1;
+
+/// The file, and what is to be in it.
+pub(crate) struct Checkpoint {
+    path: PathBuf,
+    /// Empty until there is something.
+    latest: watch::Sender<Vec<u8>>,
+}
+
+impl Checkpoint {
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self { path, latest: watch::Sender::default() }
+    }
+
+    /// What was saved; none if the file is missing or damaged.
+    pub(crate) fn load(&self) -> Option<SyncRequest> {
+        let request = SyncRequest::decode(&*fs::read(&self.path).ok()?).ok()?;
+        (request.generation == OLDEST).then_some(request)
+    }
+
+    /// Notes a routing for saving. One without policies is not: it would open all pods after a restart.
+    pub(crate) fn note(&self, request: &SyncRequest) {
+        if request.policies.is_some() {
+            self.latest.send_replace(SyncRequest { generation: OLDEST, ..request.clone() }.encode_to_vec());
+        }
+    }
+
+    /// Saves what is noted, for ever.
+    pub(crate) async fn keep_saved(&self) {
+        let mut changes = self.latest.subscribe();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            tokio::time::sleep(SETTLE).await;
+            changes.mark_unchanged();
+            let written_bytes = self.save().await;
+            tokio::time::sleep(Duration::from_millis(written_bytes * 1000 / WRITE_BYTES_PER_S)).await;
+        }
+    }
+
+    /// Saves what is noted now; how many bytes that took.
+    pub(crate) async fn save(&self) -> u64 {
+        let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
+        let work = tokio::task::spawn_blocking(move || {
+            if bytes.is_empty() || fs::read(&path).is_ok_and(|saved| saved == bytes) {
+                return 0;
+            }
+            if let Err(error) = replace(&path, &bytes) {
+                tracing::warn!(path = %path.display(), %error, "the routing is not kept for the next start");
+            }
+            bytes.len() as u64
+        });
+        work.await.unwrap_or(0)
+    }
+}
+
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let fresh = path.with_extension("new");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(fresh, path)
+}
