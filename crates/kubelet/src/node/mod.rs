@@ -95,7 +95,7 @@ impl NodeReporter {
 
     /// Creates the Node, or brings an older one's metadata up to date, and notes its uid.
     async fn register(&self, known: &mut State) {
-        let (mut pause, mut state) = (RETRY.0, State::default());
+        let (mut pause, mut state, mut logged) = (RETRY.0, State::default(), None);
         (known.written, known.reported_at) = (None, None);
         loop {
             match self.try_register(known).await {
@@ -104,8 +104,11 @@ impl NodeReporter {
                     return;
                 }
                 Err(error) => {
+                    // A device may be without a link for weeks, and its log is on flash.
                     let message = api_message(&error);
-                    tracing::warn!(%message, "the node cannot be registered yet");
+                    if logged.replace(message.clone()).as_ref() != Some(&message) {
+                        tracing::warn!(%message, "the node cannot be registered yet");
+                    }
                 }
             }
             self.stand_alone(&mut state).await;
@@ -183,8 +186,10 @@ impl NodeReporter {
                 () = tokio::time::sleep(pause) => {}
             }
             while let Err(error) = Box::pin(self.check_and_report(&mut state)).await {
-                let message = api_message(&error);
-                tracing::warn!(%message, "the node's status cannot be written");
+                if state.pause.is_none() {
+                    let message = api_message(&error);
+                    tracing::warn!(%message, "the node's status cannot be written; trying again until it can");
+                }
                 tokio::time::sleep(state.back_off()).await;
             }
             // A runtime that is about to come up is asked often, a healthy one now and then.

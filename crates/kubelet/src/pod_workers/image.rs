@@ -77,6 +77,13 @@ async fn ensure_one(
     if compiles && let Ok(Some(found)) = workers.runtime.image_status(image).await {
         return Ok(found.id);
     }
+    // What has run here must start again without a link, and the registry is behind that link.
+    let is_restart = state.containers.iter().any(|known| known.name == name);
+    let may_be_cut_off = workers.config.settings.autonomous || workers.node.is_alone();
+    let policy = match policy {
+        PullPolicy::Always if is_restart && may_be_cut_off => PullPolicy::IfNotPresent,
+        other => other,
+    };
     let present = match policy {
         // Whether it is there does not matter: it is pulled.
         PullPolicy::Always => None,
