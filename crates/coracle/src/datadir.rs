@@ -13,6 +13,8 @@
 //! | `registry/` | `coracle-registry`; made when the first image is pushed |
 //! | `certs.d/`, `policy.json` | the user: see `docs/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock` |
+//! | `releases/` | `upgrade`: programs that `coracle upgrade` has brought, and which of them runs |
+//! | `release.pub` | the user: keys that releases may be signed with |
 //! | `kubeconfig` | the administrator's |
 //! | `identity` | `server`: who a master is in elections |
 
@@ -26,8 +28,9 @@ use rustix::fs::{FlockOperation, flock};
 
 /// Format that this program writes.
 pub const FORMAT: u32 = 1;
-/// Oldest program format that can read what this program writes.
-const OLDEST_READER: u32 = 1;
+/// Oldest program format that can read what this program writes. It rises whenever that of a folder below does: an
+/// upgrade goes by it.
+pub(crate) const OLDEST_READER: u32 = 1;
 
 /// How long a start waits for the lock of a process that is on its way out.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
@@ -94,21 +97,7 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, Error> {
         let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io("creating it"))?;
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path.join("LOCK"))
-            .map_err(io("opening LOCK"))?;
-        if !lock_soon(&lock) {
-            let mut pid = String::new();
-            // Only for the message: an unreadable pid is shown as `?`.
-            let _ = lock.read_to_string(&mut pid);
-            let pid = if pid.trim().is_empty() { "?".to_owned() } else { pid.trim().to_owned() };
-            return Err(Error::Locked { dir: path.to_owned(), pid });
-        }
+        let mut lock = lock(path)?;
         check_version(path)?;
         lock.set_len(0).map_err(io("writing LOCK"))?;
         lock.rewind().map_err(io("writing LOCK"))?;
@@ -138,6 +127,37 @@ impl DataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Locks a data directory of any format, until the file is dropped.
+pub(crate) fn lock(path: &Path) -> Result<File, Error> {
+    let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
+    let mut lock = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path.join("LOCK"))
+        .map_err(io("opening LOCK"))?;
+    if !lock_soon(&lock) {
+        let mut pid = String::new();
+        // Only for the message: an unreadable pid is shown as `?`.
+        let _ = lock.read_to_string(&mut pid);
+        let pid = if pid.trim().is_empty() { "?".to_owned() } else { pid.trim().to_owned() };
+        return Err(Error::Locked { dir: path.to_owned(), pid });
+    }
+    Ok(lock)
+}
+
+/// Whether a program of `format` may open a data directory, as far as its `VERSION` tells.
+pub(crate) fn is_readable_by(path: &Path, format: u32) -> bool {
+    let text = fs::read_to_string(path.join("VERSION")).unwrap_or_default();
+    field(&text, "oldest-reader").is_none_or(|oldest| oldest <= format)
+}
+
+fn field(version: &str, name: &str) -> Option<u32> {
+    version.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')?.trim().parse().ok())
 }
 
 /// Writes `text` to `path` (mode 0600) so that a reader sees the old or the new whole.
@@ -176,24 +196,23 @@ fn lock_soon(lock: &File) -> bool {
 fn check_version(path: &Path) -> Result<(), Error> {
     let file = path.join("VERSION");
     let io = |what| move |source| Error::Io { dir: path.to_owned(), what, source };
+    let stamp = || {
+        let text = format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n");
+        write_private(&file, &text).map_err(io("writing VERSION"))
+    };
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            let text = format!("format={FORMAT}\noldest-reader={OLDEST_READER}\n");
-            return write_private(&file, &text).map_err(io("writing VERSION"));
-        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return stamp(),
         Err(e) => return Err(io("reading VERSION")(e)),
     };
-    let field = |name: &str| {
-        text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix('=')?.trim().parse::<u32>().ok())
-    };
-    let (Some(found), Some(oldest)) = (field("format"), field("oldest-reader")) else {
+    let (Some(found), Some(oldest)) = (field(&text, "format"), field(&text, "oldest-reader")) else {
         return Err(Error::BadVersion { file, text: text.chars().take(80).collect() });
     };
     if oldest > FORMAT {
         return Err(Error::TooNew { dir: path.to_owned(), found, oldest });
     }
-    Ok(())
+    // Before any folder is converted, so that an older program never meets half of it.
+    if found < FORMAT { stamp() } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -230,6 +249,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), "format=2\noldest-reader=1\n").unwrap();
         DataDir::open(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn an_older_format_is_closed_to_its_programs() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("VERSION"), "format=0\noldest-reader=0\n").unwrap();
+        assert!(is_readable_by(dir.path(), 0));
+        DataDir::open(dir.path()).unwrap();
+        assert!(!is_readable_by(dir.path(), 0) && is_readable_by(dir.path(), FORMAT));
     }
 
     #[test]

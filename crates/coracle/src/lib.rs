@@ -35,6 +35,7 @@ pub mod snapshot;
 pub mod store;
 mod switches;
 pub mod tasks;
+mod upgrade;
 
 /// The machine's name, as Kubernetes accepts it for a node: lower case, and `localhost` where
 /// the machine has none.

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use http::{Request, Response};
 
 use crate::server::ServerConfig;
+use crate::upgrade::transfer;
 
 /// What roles call a repository: API group and resource.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
@@ -62,7 +63,8 @@ impl Roles<'_> {
         };
         let user = self.0.user();
         // Certificates that are bound to no Node were made on a master. The nodes in its process pull by one of them.
-        user.in_group("system:nodes") && (user.uid.is_empty() || self.0.runs_image(&is_meant))
+        user.in_group("system:nodes")
+            && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_meant))
     }
 }
 

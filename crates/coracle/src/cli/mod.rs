@@ -18,6 +18,7 @@ mod server;
 mod store;
 mod token;
 mod up;
+mod upgrade;
 
 use std::path::PathBuf;
 
@@ -42,6 +43,7 @@ pub use server::{ControllerArgs, DatastoreArgs, RegistryArgs, Server};
 pub use store::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
 pub use token::{TokenArgs, TokenCommand};
 pub use up::{NodeIp, ReadyOutput, Up};
+pub use upgrade::UpgradeArgs;
 
 /// A Kubernetes cluster in one unprivileged binary; its containers are WebAssembly sandboxes.
 #[derive(Debug, Parser)]
@@ -94,6 +96,8 @@ pub enum Command {
     Token(TokenArgs),
     /// Show when certificates end, or exchange a node's now.
     Certs(CertsArgs),
+    /// Bring a signed release to masters and nodes in waves, go back from one, or show what runs.
+    Upgrade(UpgradeArgs),
     /// Change the keys that Secrets are encrypted with.
     Secrets(SecretsArgs),
     /// Work with the images of a node.
@@ -114,7 +118,11 @@ pub enum Command {
     /// Stand in for etcd and kube-apiserver in tests that use controller-runtime's envtest.
     Envtest(EnvtestArgs),
     /// Print the version.
-    Version,
+    Version {
+        /// As JSON, with the format of data directories.
+        #[arg(long)]
+        json: bool,
+    },
     /// Print a completion script.
     Completion {
         /// For which shell.
@@ -178,6 +186,9 @@ mod tests {
             "coracle server --etcd-listen https://127.0.0.1:2379 --quota-backend-bytes 1000000",
             "coracle token --data-dir /x create --ttl 1",
             "coracle server --peer-port 0 --advertise-address 192.0.2.1 --name m1",
+            "coracle upgrade --from r --nodes a,b --wave-size 5",
+            "coracle upgrade --local --rollback 0.2.0 --restore-data",
+            "coracle version --json",
             "coracle version",
             "coracle completion bash",
         ] {

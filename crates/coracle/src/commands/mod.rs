@@ -17,8 +17,10 @@ mod store;
 mod token;
 mod ui;
 mod up;
+mod upgrade;
 
 use std::future::Future;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
@@ -27,6 +29,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{Cli, Command};
 use crate::footprint;
+use crate::upgrade::Launch;
+use crate::upgrade::state::Program;
 
 /// Stack of a thread of the control plane: objects and expressions are looked through as deep as they are.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
@@ -40,9 +44,15 @@ pub fn run(command: Command) -> Result<()> {
         Command::Up(arguments) => block_on(up::run(arguments)),
         Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
-        Command::Server(arguments) => block_on(server::run(arguments, true)),
-        Command::Apiserver(arguments) => block_on(server::run(arguments, false)),
-        Command::Agent(arguments) => block_on(nodes::agent(arguments)),
+        Command::Server(arguments) => {
+            launched(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, true, launch))
+        }
+        Command::Apiserver(arguments) => {
+            launched(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
+        }
+        Command::Agent(arguments) => {
+            launched(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
+        }
         Command::Kubelet(arguments) => block_on(nodes::kubelet(arguments)),
         Command::ControllerManager(arguments) => block_on(parts::controller_manager(arguments)),
         Command::Scheduler(arguments) => block_on(parts::scheduler(arguments)),
@@ -51,6 +61,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Runtime(arguments) => block_on(runtime::run(arguments)),
         Command::Kubeconfig(arguments) => nodes::kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),
+        Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
         Command::Secrets(arguments) => secrets::run(&arguments),
         Command::Image(arguments) => block_on(image::run(arguments)),
         Command::Store(arguments) => block_on(store::run(arguments)),
@@ -62,7 +73,11 @@ pub fn run(command: Command) -> Result<()> {
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .with_context(|| dir.display().to_string()),
         Command::Envtest(arguments) => envtest::run(arguments),
-        Command::Version => {
+        Command::Version { json: true } => {
+            println!("{}", serde_json::to_string(&Program::default())?);
+            Ok(())
+        }
+        Command::Version { json: false } => {
             println!("coracle {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), coracle_api::VERSION);
             Ok(())
         }
@@ -71,6 +86,14 @@ pub fn run(command: Command) -> Result<()> {
             Ok(())
         }
     }
+}
+
+/// As [`block_on`], for what `coracle upgrade` can replace: another program may run in the place of this one, before
+/// or after `work`.
+fn launched<F: Future<Output = Result<()>>>(data_dir: &Path, work: impl FnOnce(Launch) -> F) -> Result<()> {
+    let launch = crate::upgrade::launch(data_dir)?;
+    block_on(work(launch.clone()))?;
+    launch.finish()
 }
 
 /// Runs `work` on the control plane's threads; guests have threads of their own.

@@ -20,8 +20,9 @@ use crate::joining::{Membership, NodeIdentity};
 use crate::renewals::Renewals;
 use crate::server::{agent as user_agent, kubeconfig_text};
 use crate::tasks::stop_deadline;
+use crate::upgrade::{Launch, follow_as_node};
 
-pub(super) async fn agent(arguments: cli::Agent) -> Result<()> {
+pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
@@ -44,7 +45,7 @@ pub(super) async fn agent(arguments: cli::Agent) -> Result<()> {
             ),
         },
     };
-    run(dir, node_name, arguments.node_ip, endpoint, &membership, &arguments.node).await
+    run(dir, node_name, arguments.node_ip, endpoint, &membership, &arguments.node, Some(launch)).await
 }
 
 pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
@@ -53,7 +54,7 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
     let membership = given(&arguments.kubeconfig, &keys, &node_name, &[])?;
-    run(dir, node_name, arguments.node_ip, Some(endpoint), &membership, &arguments.node).await
+    run(dir, node_name, arguments.node_ip, Some(endpoint), &membership, &arguments.node, None).await
 }
 
 async fn run(
@@ -63,6 +64,7 @@ async fn run(
     runtime_endpoint: Option<PathBuf>,
     membership: &Membership,
     arguments: &cli::NodeArgs,
+    launch: Option<Launch>,
 ) -> Result<()> {
     let settings = arguments.settings();
     let grace = settings.shutdown_grace;
@@ -79,6 +81,7 @@ async fn run(
         dir.path().join(&node_name).join("pki"),
         stop.clone(),
     );
+    let own_node = (node.clone(), proxy_informers.get());
     let clients = AgentClients { node, proxy, proxy_informers, kubelet_informers: None };
     let images = puller(open_images(Some(&dir.path().join("images")))?, dir.path());
     let config = AgentConfig {
@@ -97,7 +100,10 @@ async fn run(
     tokio::spawn(renewals.run(stop.clone()));
     tokio::spawn(following);
     println!("node {} is running", agent.node_name());
+    let (name, ready) = (agent.node_name().to_owned(), agent.ready());
+    let upgraded = async { Some(follow_as_node(launch.as_ref()?, own_node, &name, ready).await) };
     let ended = tokio::select! {
+        Some(staged) = upgraded => staged,
         error = agent.failed() => Err(error),
         told = told_to_stop() => told,
     };

@@ -13,8 +13,9 @@ use crate::progress::Progress;
 use crate::server::{Server, ServerConfig};
 use crate::store::Datastore;
 use crate::tasks::stop_deadline;
+use crate::upgrade::{Launch, follow_as_master};
 
-pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()> {
+pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
         controllers || arguments.controllers.load_balancer_range.is_none(),
         "--load-balancer-range is for the controllers: give it to `coracle controller-manager`"
@@ -41,6 +42,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
         acme: arguments.acme,
         overrides: Overrides::default(),
     };
+    let name = config.name.clone();
     let mut stop = std::pin::pin!(told_to_stop());
     let mut server = tokio::select! {
         started = Server::start(config, progress) => started?,
@@ -57,7 +59,9 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool) -> Result<()>
     if let Some(line) = server.console_line() {
         println!("{line}");
     }
+    let upgraded = follow_as_master(&launch, server.admin_client(), &name);
     let ended = tokio::select! {
+        staged = upgraded => staged,
         error = server.failed() => Err(error),
         told = stop => told,
     };

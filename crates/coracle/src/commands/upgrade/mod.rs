@@ -1,0 +1,91 @@
+//! `coracle upgrade`: of a cluster in waves, or of this machine alone. Each machine checks and tries a release by itself
+//! ([`crate::upgrade`]); this command only says when.
+
+mod waves;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cli::UpgradeArgs;
+use crate::datadir;
+use crate::upgrade::release::{self, CHECKSUMS};
+use crate::upgrade::staging::{self, Request};
+use crate::upgrade::state::Releases;
+use crate::upgrade::wire::Terms;
+
+/// How often an outcome is looked for.
+const POLL: Duration = Duration::from_millis(250);
+
+pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
+    let terms = Terms {
+        min_ready_seconds: arguments.min_ready.as_secs(),
+        timeout_seconds: arguments.timeout.as_secs(),
+    };
+    ensure!(terms.timeout_seconds > terms.min_ready_seconds, "--timeout must be longer than --min-ready");
+    let order = format!("{:016x}", rand::random::<u64>());
+    let request = Request { order, terms, is_local: arguments.local };
+    if arguments.local { local(&arguments, request).await } else { waves::run(&arguments, request).await }
+}
+
+/// The list of the release in `folder`, and its signature.
+fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
+    let read = |name: &str| {
+        std::fs::read(folder.join(name))
+            .with_context(|| format!("{} is no signed release: {name}", folder.display()))
+    };
+    Ok((read(CHECKSUMS)?, String::from_utf8(read(&format!("{CHECKSUMS}.sig"))?)?))
+}
+
+async fn local(arguments: &UpgradeArgs, request: Request) -> Result<()> {
+    let data_dir = &arguments.cluster.dir.data_dir;
+    ensure!(data_dir.join("VERSION").is_file(), "no master or agent has run on {}", data_dir.display());
+    let (releases, order) = (Releases::of(data_dir), request.order.clone());
+    let is_staged = match (&arguments.from, &arguments.rollback) {
+        (Some(folder), _) => {
+            let (checksums, signature) = read_release(folder)?;
+            let tarball = release::own_tarball(data_dir, &checksums, &signature)?;
+            let is_needed = staging::is_needed(&releases, &tarball)?;
+            if is_needed {
+                staging::install(&releases, &tarball, &folder.join(&tarball.name), request).await?;
+            }
+            is_needed
+        }
+        (None, Some(from)) => staging::roll_back(&releases, from, request, arguments.restore_data)?,
+        (None, None) => false,
+    };
+    if is_staged {
+        let Some(pid) = holder(data_dir)? else {
+            println!("nothing runs on {}: the next start tries the program", data_dir.display());
+            return Ok(());
+        };
+        kill_process(pid, Signal::URG).context("the running program cannot be told")?;
+        let waited = tokio::time::timeout(arguments.wait, outcome(&releases, &order)).await;
+        waited.context("the running program has not restarted; the next start tries the new one")??;
+    }
+    println!("this machine runs {}", releases.load()?.current.version);
+    Ok(())
+}
+
+/// The process that runs on a data directory.
+fn holder(data_dir: &Path) -> Result<Option<Pid>> {
+    match datadir::lock(data_dir) {
+        Ok(_) => Ok(None),
+        Err(datadir::Error::Locked { pid, .. }) => {
+            Ok(Some(pid.parse().ok().and_then(Pid::from_raw).context("LOCK names no process")?))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn outcome(releases: &Releases, order: &str) -> Result<()> {
+    loop {
+        match releases.load()?.outcome(order).map(|outcome| outcome.error.clone()) {
+            Some(Some(error)) => bail!(error),
+            Some(None) => return Ok(()),
+            None => tokio::time::sleep(POLL).await,
+        }
+    }
+}

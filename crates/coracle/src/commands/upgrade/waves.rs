@@ -1,0 +1,275 @@
+//! An upgrade of a cluster: masters one by one, then one node, then the others in waves; a rollback takes nodes first.
+//! The first failure ends it. Nodes that are away get their order last, and carry it out when they return.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_images::Digest;
+use coracle_plan::object;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Api;
+use kube::api::{ListParams, Patch, PatchParams};
+use serde_json::json;
+
+use super::{POLL, read_release};
+use crate::cli::UpgradeArgs;
+use crate::upgrade::release::{self, Version};
+use crate::upgrade::staging::Request;
+use crate::upgrade::transfer;
+use crate::upgrade::wire::{self, Action, Order, Phase, Report};
+
+/// Requests for the machines of one wave that are under way at the same time.
+const REQUESTS_MAX: usize = 16;
+
+/// A master or a node that takes part in upgrades.
+#[derive(Debug, Clone)]
+struct Machine {
+    /// Of its object.
+    name: String,
+    is_master: bool,
+    is_away: bool,
+    is_chosen: bool,
+    report: Report,
+}
+
+impl std::fmt::Display for Machine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.is_master {
+            true => write!(f, "master/{}", self.name.strip_prefix(wire::MASTER_PREFIX).unwrap_or(&self.name)),
+            false => write!(f, "node/{}", self.name),
+        }
+    }
+}
+
+pub(super) async fn run(arguments: &UpgradeArgs, request: Request) -> Result<()> {
+    let client =
+        coracle_client::remote(&arguments.cluster.kubeconfig_path(), &crate::server::agent("upgrade"))
+            .await?;
+    let cluster = Cluster {
+        nodes: Api::all(client.clone()),
+        masters: Api::namespaced(client.clone(), wire::MASTERS_NAMESPACE),
+    };
+    let machines = cluster.machines(arguments).await?;
+    let action = match (&arguments.from, &arguments.rollback) {
+        (Some(folder), _) => publish(&client, folder, &machines).await?,
+        (None, Some(from)) => Action::RollBack { from: from.clone() },
+        (None, None) => {
+            show(&machines);
+            return Ok(());
+        }
+    };
+    let order = Order { id: request.order, action, terms: request.terms };
+    let chosen = machines.iter().filter(|one| one.is_chosen);
+    let chosen =
+        chosen.filter(|one| arguments.rollback.as_ref().is_none_or(|from| one.report.version == *from));
+    let (away, present): (Vec<&Machine>, Vec<&Machine>) = chosen.partition(|one| one.is_away);
+    ensure!(!away.is_empty() || !present.is_empty(), "no master or node is concerned");
+    for wave in waves(&present, arguments.wave_size.get(), arguments.rollback.is_some()) {
+        cluster.give(&order, &wave).await?;
+        let done = tokio::time::timeout(arguments.wait, cluster.outcomes(&order, wave)).await;
+        done.context("the wave has not ended within --wait; its orders stand, and `coracle upgrade` shows how far they are")??;
+    }
+    cluster.give(&order, &away).await?;
+    away.iter().for_each(|machine| println!("{machine} is away, and follows when it returns"));
+    Ok(())
+}
+
+fn show(machines: &[Machine]) {
+    println!("{:<32} {:<12} STATE", "MACHINE", "VERSION");
+    for machine in machines.iter().filter(|one| one.is_chosen) {
+        let Report { version, phase, message, .. } = &machine.report;
+        let away = if machine.is_away { " (away)" } else { "" };
+        println!(
+            "{}",
+            format!("{:<32} {version:<12} {phase:?}{away} {message}", machine.to_string()).trim_end()
+        );
+    }
+}
+
+/// Checks the release in `folder` as far as that needs no key, and pushes it.
+async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> Result<Action> {
+    let (checksums, signature) = read_release(folder)?;
+    let mut tarballs = release::tarballs(&checksums);
+    tarballs.retain(|one| folder.join(&one.name).is_file());
+    let first =
+        tarballs.first().with_context(|| format!("{} has no tarball of its release", folder.display()))?;
+    check_skew(machines, &first.version)?;
+    tarballs.iter().try_for_each(|one| release::check_digest(one, &folder.join(&one.name)))?;
+    transfer::push(client, folder, &checksums, &tarballs).await.context("the release cannot be pushed")?;
+    Ok(Action::Install { checksums: Digest::of(&checksums), signature })
+}
+
+/// Refuses an upgrade after which a node would be ahead of a master, or more than one minor version behind.
+fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
+    let wanted: Version = version.parse()?;
+    let chooses = |is_master| machines.iter().any(|one| one.is_chosen && one.is_master == is_master);
+    let (chooses_masters, chooses_nodes) = (chooses(true), chooses(false));
+    for machine in machines {
+        let runs = &machine.report.version;
+        if machine.is_chosen {
+            release::check_step(runs, version).with_context(|| machine.to_string())?;
+        } else if machine.is_master && chooses_nodes && wanted.is_ahead_of(runs.parse()?) {
+            bail!("{machine} runs {runs}: upgrade the masters first");
+        } else if !machine.is_master && chooses_masters && wanted.is_far_ahead_of(runs.parse()?) {
+            bail!(
+                "{machine} runs {runs}, more than one minor version behind {version}: upgrade it first, or delete it"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn waves<'a>(machines: &[&'a Machine], size: usize, nodes_first: bool) -> Vec<Vec<&'a Machine>> {
+    let (masters, nodes): (Vec<&Machine>, Vec<&Machine>) = machines.iter().partition(|one| one.is_master);
+    let (first, others) = nodes.split_at(nodes.len().min(1));
+    let (masters, nodes) = (masters.chunks(1), first.chunks(1).chain(others.chunks(size)));
+    match nodes_first {
+        true => nodes.chain(masters).map(<[_]>::to_vec).collect(),
+        false => masters.chain(nodes).map(<[_]>::to_vec).collect(),
+    }
+}
+
+fn report(meta: &ObjectMeta) -> Option<Report> {
+    serde_json::from_str(object::annotation(meta, wire::REPORT)?).ok()
+}
+
+struct Cluster {
+    nodes: Api<Node>,
+    masters: Api<ConfigMap>,
+}
+
+impl Cluster {
+    /// All that report a version.
+    async fn machines(&self, arguments: &UpgradeArgs) -> Result<Vec<Machine>> {
+        let mut all = Vec::new();
+        for master in self.masters.list_metadata(&ListParams::default().labels(wire::MASTER_LABEL)).await? {
+            let Some(report) = report(&master.metadata) else { continue };
+            let name = master.metadata.name.unwrap_or_default();
+            all.push(Machine {
+                name,
+                is_master: true,
+                is_away: false,
+                is_chosen: !arguments.nodes_only,
+                report,
+            });
+        }
+        let selected = ListParams { label_selector: arguments.selector.clone(), ..ListParams::default() };
+        let selected =
+            self.nodes.list_metadata(&selected).await?.into_iter().filter_map(|node| node.metadata.name);
+        let selected: std::collections::HashSet<String> = selected.collect();
+        let mut silent = 0;
+        for node in self.nodes.list(&ListParams::default()).await? {
+            let name = object::name(&node.metadata).to_owned();
+            let is_named = arguments.nodes.is_empty() || arguments.nodes.contains(&name);
+            let is_chosen = !arguments.masters_only && is_named && selected.contains(&name);
+            let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            let is_away = !conditions.any(|one| one.type_ == "Ready" && one.status == "True");
+            match report(&node.metadata) {
+                Some(report) => all.push(Machine { name, is_master: false, is_away, is_chosen, report }),
+                None => silent += usize::from(is_chosen),
+            }
+        }
+        let is_known = |name: &&String| all.iter().any(|one| !one.is_master && one.name == **name);
+        if let Some(name) = arguments.nodes.iter().find(|name| !is_known(name)) {
+            bail!("there is no node {name} that `coracle agent` runs");
+        }
+        if silent > 0 {
+            eprintln!(
+                "{silent} nodes report no version and are left out: they are not run by `coracle agent`"
+            );
+        }
+        Ok(all)
+    }
+
+    async fn give(&self, order: &Order, machines: &[&Machine]) -> Result<()> {
+        let patch =
+            Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: serde_json::to_string(order)?}}}));
+        let (params, patch) = (&PatchParams::default(), &patch);
+        let writes = machines.iter().map(|machine| async move {
+            match machine.is_master {
+                true => self.masters.patch_metadata(&machine.name, params, patch).await.map(drop),
+                false => self.nodes.patch_metadata(&machine.name, params, patch).await.map(drop),
+            }
+            .with_context(|| machine.to_string())
+        });
+        stream::iter(writes).buffer_unordered(REQUESTS_MAX).try_collect().await
+    }
+
+    /// Waits until all have carried out the order or failed, and prints that.
+    async fn outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
+        let mut failures = Vec::new();
+        while !waiting.is_empty() {
+            tokio::time::sleep(POLL).await;
+            let reads = waiting.iter().map(|machine| self.report_of(machine));
+            let reports: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).collect().await;
+            for (machine, report) in std::mem::take(&mut waiting).into_iter().zip(reports) {
+                match report.filter(|report| report.order == order.id) {
+                    Some(Report { phase: Phase::Done, version, .. }) => println!("{machine} runs {version}"),
+                    Some(Report { phase: Phase::Failed, message, .. }) => {
+                        failures.push(format!("{machine}: {message}"))
+                    }
+                    _ => waiting.push(machine),
+                }
+            }
+        }
+        ensure!(
+            failures.is_empty(),
+            "the upgrade has stopped, and later waves are untouched\n{}",
+            failures.join("\n")
+        );
+        Ok(())
+    }
+
+    /// None also while the master that is asked restarts.
+    async fn report_of(&self, machine: &Machine) -> Option<Report> {
+        let meta = match machine.is_master {
+            true => self.masters.get_metadata(&machine.name).await.ok()?.metadata,
+            false => self.nodes.get_metadata(&machine.name).await.ok()?.metadata,
+        };
+        report(&meta)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Masters have names that begin with `m`.
+    fn machine(name: &str, version: &str, is_chosen: bool) -> Machine {
+        let report = Report {
+            version: version.into(),
+            order: String::new(),
+            phase: Phase::Idle,
+            message: String::new(),
+        };
+        Machine { name: name.into(), is_master: name.starts_with('m'), is_away: false, is_chosen, report }
+    }
+
+    #[test]
+    fn masters_go_alone_and_one_node_goes_first() {
+        let all = ["m1", "m2", "a", "b", "c", "d"].map(|name| machine(name, "0.1.0", true));
+        let names = |nodes_first| {
+            let waves = waves(&all.each_ref(), 2, nodes_first).into_iter();
+            waves.map(|wave| wave.iter().map(|one| one.name.as_str()).collect()).collect::<Vec<String>>()
+        };
+        assert_eq!(names(false), ["m1", "m2", "a", "bc", "d"]);
+        assert_eq!(names(true), ["a", "bc", "d", "m1", "m2"]);
+    }
+
+    #[test]
+    fn nodes_are_never_ahead_of_masters_nor_far_behind() {
+        for (master, node, is_allowed) in [
+            (("0.2.0", true), ("0.2.0", true), true),
+            (("0.2.0", true), ("0.2.0", false), true),
+            (("0.3.0", false), ("0.2.0", true), true),
+            (("0.2.0", false), ("0.2.0", true), false),
+            (("0.2.0", true), ("0.1.0", false), false),
+            (("0.2.0", true), ("0.1.0", true), false),
+        ] {
+            let machines = [machine("m", master.0, master.1), machine("a", node.0, node.1)];
+            assert_eq!(check_skew(&machines, "0.3.0").is_ok(), is_allowed, "{master:?} {node:?}");
+        }
+    }
+}

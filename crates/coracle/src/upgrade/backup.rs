@@ -1,0 +1,85 @@
+//! The way back from a release that converts data: a copy of every folder that has a format of its own, which is one
+//! with a file `VERSION`, taken while nothing runs. Volumes, logs and keys have none, and are never touched.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::state::Releases;
+use crate::datadir::write_private;
+
+const COPY: &str = "data-before";
+const VERSION: &str = "VERSION";
+
+/// Replaces the copy. It counts only once it is whole.
+pub(super) fn save(releases: &Releases) -> io::Result<()> {
+    let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
+    remove(&fresh)?;
+    fs::create_dir_all(&fresh)?;
+    for folder in versioned(data)? {
+        copy_all(&data.join(&folder), &fresh.join(&folder))?;
+    }
+    copy_all(&data.join(VERSION), &fresh.join(VERSION))?;
+    remove(&releases.path(COPY))?;
+    fs::rename(fresh, releases.path(COPY))
+}
+
+/// Puts the copy back. The directory's own `VERSION` comes last, so a restore that was interrupted is done again.
+pub(super) fn restore(releases: &Releases) -> io::Result<()> {
+    let (data, copy) = (releases.data_dir(), releases.path(COPY));
+    let version = fs::read_to_string(copy.join(VERSION))?;
+    for folder in versioned(&copy)? {
+        remove(&data.join(&folder))?;
+        copy_all(&copy.join(&folder), &data.join(&folder))?;
+    }
+    write_private(&data.join(VERSION), &version)
+}
+
+/// Removes the copy, which no program that is kept can need any more.
+pub(super) fn discard(releases: &Releases) -> io::Result<()> {
+    remove(&releases.path(COPY))
+}
+
+/// The folders with a `VERSION`, relative to `root`: `store`, `images`, `<node>/runtime`.
+fn versioned(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let below = |parent: &Path| -> io::Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(root.join(parent))?.collect::<io::Result<Vec<_>>>()?;
+        Ok(entries.iter().filter(|one| one.path().is_dir()).map(|one| parent.join(one.file_name())).collect())
+    };
+    let has_version = |folder: &PathBuf| root.join(folder).join(VERSION).is_file();
+    let (mut found, others): (Vec<_>, Vec<_>) = below(Path::new(""))?.into_iter().partition(has_version);
+    for parent in
+        others.iter().filter(|folder| !folder.ends_with("releases") && !folder.ends_with("lost+found"))
+    {
+        found.extend(below(parent)?.into_iter().filter(has_version));
+    }
+    Ok(found)
+}
+
+/// Copies files, links and folders with their modes, to the disk. Sockets are left out.
+fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    if metadata.is_symlink() {
+        return std::os::unix::fs::symlink(fs::read_link(from)?, to);
+    }
+    if metadata.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_all(&from.join(&name), &to.join(&name))?;
+        }
+        fs::set_permissions(to, metadata.permissions())?;
+    } else if metadata.is_file() {
+        fs::copy(from, to)?;
+    } else {
+        return Ok(());
+    }
+    File::open(to)?.sync_all()
+}
+
+fn remove(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

@@ -1,0 +1,227 @@
+//! What the installed program does before it becomes a master or an agent: it hands over to the current release.
+//!
+//! A program on trial runs as its child instead, and has one start. If it ends or has not confirmed itself in time, or
+//! the machine stops meanwhile, the one before it runs again. None of that needs anything of the new program.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::backup;
+use super::release::Version;
+use super::state::{Program, Releases, State, Trial};
+use crate::datadir;
+
+/// Set for a program that a launcher has started: the path of the installed program.
+const LAUNCHER: &str = "CORACLE_LAUNCHER";
+/// Set if that launcher is its parent.
+const SUPERVISED: &str = "CORACLE_SUPERVISED";
+/// The exit code by which a child asks its launcher to choose again (`EX_TEMPFAIL`).
+const RESTART_CODE: i32 = 75;
+
+/// How this process came to run.
+#[derive(Debug, Clone)]
+pub(crate) struct Launch {
+    pub(super) releases: Releases,
+    installed: PathBuf,
+    is_supervised: bool,
+    wants_restart: Arc<AtomicBool>,
+}
+
+/// Returns if this program is the one to run. Otherwise the process becomes another, or ends with it.
+///
+/// # Errors
+/// When the state cannot be read or written, or the data directory is in use.
+pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
+    let launcher = std::env::var_os(LAUNCHER).map(PathBuf::from);
+    let launch = Launch {
+        releases: Releases::of(data_dir),
+        installed: launcher
+            .clone()
+            .map_or_else(std::env::current_exe, Ok)
+            .context("where this program is")?,
+        is_supervised: std::env::var_os(SUPERVISED).is_some(),
+        wants_restart: Arc::default(),
+    };
+    if launcher.is_none() {
+        launch.choose()?;
+    } else if launch.is_supervised {
+        // Whoever kills the launcher means this process.
+        #[cfg(target_os = "linux")]
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    }
+    Ok(launch)
+}
+
+impl Launch {
+    /// Has [`Launch::finish`] start the next program.
+    pub(super) fn ask_for_restart(&self) {
+        self.wants_restart.store(true, Ordering::Relaxed);
+    }
+
+    /// To be called when everything has stopped. Does not return if an upgrade was the reason.
+    pub(crate) fn finish(self) -> Result<()> {
+        if !self.wants_restart.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.is_supervised {
+            std::process::exit(RESTART_CODE);
+        }
+        let error = self.command(&self.installed).env_remove(LAUNCHER).exec();
+        Err(error).with_context(|| format!("cannot start {}", self.installed.display()))
+    }
+
+    fn choose(&self) -> Result<()> {
+        if self.releases.load()?.installed != Program::default().version {
+            self.releases.update(adopt_installed)?;
+        }
+        while let Some(trial) = self.releases.load()?.trial {
+            let verdict = match trial.has_started {
+                true => Err(anyhow::anyhow!("the machine or the service stopped during its trial")),
+                false => self.prepare(&trial).and_then(|()| self.supervise(&trial)),
+            };
+            if let Err(why) = verdict {
+                self.give_up(&trial, &why)?;
+            }
+        }
+        let state = self.releases.load()?;
+        let Some(digest) = &state.current.digest else { return Ok(()) };
+        let program = self.releases.program(digest);
+        Err(self.command(&program).exec()).with_context(|| format!("cannot start {}", program.display()))
+    }
+
+    /// The same command line for another program.
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.args(std::env::args_os().skip(1)).env(LAUNCHER, &self.installed);
+        command
+    }
+
+    /// Readies the data for a trial, and notes that it has had its start.
+    fn prepare(&self, trial: &Trial) -> Result<()> {
+        let data_dir = self.releases.data_dir();
+        let _stopped = datadir::lock(data_dir)?;
+        self.releases.update(|state| {
+            if trial.is_rollback {
+                if !datadir::is_readable_by(data_dir, trial.program.data_format) {
+                    backup::restore(&self.releases).context("the data cannot be restored")?;
+                }
+            } else if trial.program.oldest_reader > state.current.data_format {
+                backup::save(&self.releases).context("the data cannot be copied")?;
+            }
+            state.trial = Some(Trial { has_started: true, ..trial.clone() });
+            Ok(())
+        })
+    }
+
+    /// Runs a program on trial. Returns when it has failed, or has won and later asks for a restart.
+    fn supervise(&self, trial: &Trial) -> Result<()> {
+        let digest = trial.program.digest.as_deref();
+        let program = digest.map_or_else(|| self.installed.clone(), |digest| self.releases.program(digest));
+        tracing::warn!(version = trial.program.version, "trying another program");
+        let is_on_trial = || self.releases.load().map(|state| state.outcome(&trial.order).is_none());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let timeout = Duration::from_secs(trial.terms.timeout_seconds);
+        let (status, was_stopped) =
+            runtime.block_on(wait_for(self.command(&program), timeout, is_on_trial))?;
+        if !was_stopped && is_on_trial()? {
+            bail!("it ended before it had reported in ({status})");
+        }
+        if was_stopped || status.code() != Some(RESTART_CODE) {
+            std::process::exit(status.code().unwrap_or(1));
+        }
+        Ok(())
+    }
+
+    /// Ends a trial that has failed. The data stays as the new program left it, unless the old one cannot read that.
+    fn give_up(&self, trial: &Trial, why: &anyhow::Error) -> Result<()> {
+        let data_dir = self.releases.data_dir();
+        let _stopped = datadir::lock(data_dir)?;
+        self.releases.update(|state| {
+            // It may have confirmed itself in its last moment.
+            if state.trial.take_if(|known| known.order == trial.order).is_none() {
+                return Ok(());
+            }
+            if !datadir::is_readable_by(data_dir, state.current.data_format) {
+                backup::restore(&self.releases).context("the data cannot be restored")?;
+            }
+            let error = format!(
+                "{} failed, and {} runs again: {why:#}",
+                trial.program.version, state.current.version
+            );
+            tracing::error!("{error}");
+            state.record(&trial.order, Some(error));
+            self.releases.prune(state);
+            Ok(())
+        })
+    }
+}
+
+/// Another program has been installed, by a package or by hand. It runs, unless the current release is newer.
+fn adopt_installed(state: &mut State) -> Result<()> {
+    let own = Program::default();
+    state.installed.clone_from(&own.version);
+    if state.current.digest.is_none() || own.version.parse::<Version>()? >= state.current.version.parse()? {
+        (state.current, state.previous) = (own, None);
+    } else if let Some(previous) = state.previous.as_mut().filter(|program| program.digest.is_none()) {
+        *previous = own;
+    }
+    Ok(())
+}
+
+/// Runs a child to its end, and says whether this process was told to stop; the child is told then, too. It is killed
+/// if it is still on trial after `timeout`.
+async fn wait_for(
+    command: Command,
+    timeout: Duration,
+    is_on_trial: impl Fn() -> Result<bool>,
+) -> Result<(ExitStatus, bool)> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut child = tokio::process::Command::from(command).env(SUPERVISED, "1").kill_on_drop(true).spawn()?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).context("the child has no id")?;
+    let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
+    let (mut has_won, mut was_stopped) = (false, false);
+    loop {
+        tokio::select! {
+            biased;
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            status = child.wait() => return Ok((status?, was_stopped)),
+            () = &mut deadline, if !has_won => {
+                has_won = !is_on_trial()?;
+                if has_won {
+                    continue;
+                }
+                child.kill().await?;
+                if !was_stopped {
+                    bail!("it did not report in within {} s", timeout.as_secs());
+                }
+                continue;
+            }
+        }
+        was_stopped = true;
+        kill_process(pid, Signal::TERM)?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newly_installed_program_runs_unless_a_release_is_newer() {
+        for (release, is_replaced) in [("0.0.1", true), ("999.0.0", false)] {
+            let current = Program { version: release.into(), digest: Some("d".into()), ..Program::default() };
+            let mut state = State { installed: "0.0.0".into(), current, ..State::default() };
+            adopt_installed(&mut state).unwrap();
+            assert_eq!(state.current.digest.is_none(), is_replaced, "{release}");
+        }
+    }
+}

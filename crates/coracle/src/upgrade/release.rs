@@ -1,0 +1,199 @@
+//! What makes a release trustworthy: a minisign signature of its `SHA256SUMS`, by a key that this machine has. That
+//! list binds each tarball's digest to its name, and so to a version and a target.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_images::Digest;
+use minisign_verify::{PublicKey, Signature};
+use sha2::{Digest as _, Sha256};
+
+/// In the data directory: public keys of minisign, one a line.
+pub(crate) const KEYS_FILE: &str = "release.pub";
+/// The list of a release's files; its signature has `.sig` appended.
+pub(crate) const CHECKSUMS: &str = "SHA256SUMS";
+/// Largest such list; a release has some kilobytes.
+pub(crate) const CHECKSUMS_BYTES_MAX: usize = 1 << 20;
+/// Largest tarball, and largest program in it. More is refused, so that nothing fills the disk.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// One target's tarball of a release.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Tarball {
+    pub(crate) name: String,
+    pub(crate) version: String,
+    pub(crate) target: String,
+    pub(crate) digest: Digest,
+}
+
+/// A version's numbers; what follows a `-` or `+` is not compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version([u64; 3]);
+
+impl std::str::FromStr for Version {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let numbers =
+            text.split(['-', '+']).next().unwrap_or_default().split('.').map(|part| part.parse().ok());
+        let numbers = numbers.collect::<Option<Vec<u64>>>().and_then(|all| all.try_into().ok());
+        numbers.map(Self).with_context(|| format!("{text:?} is no version"))
+    }
+}
+
+impl Version {
+    /// Whether this is of a later minor or major version.
+    pub(crate) fn is_ahead_of(self, other: Self) -> bool {
+        self.0[..2] > other.0[..2]
+    }
+
+    /// Whether it is more than one minor version ahead. The first of a major version follows any of the one before.
+    pub(crate) fn is_far_ahead_of(self, other: Self) -> bool {
+        let ([major, minor, _], [other_major, other_minor, _]) = (self.0, other.0);
+        let is_next = [major, minor] == [other_major, other_minor.saturating_add(1)]
+            || [major, minor] == [other_major.saturating_add(1), 0];
+        self.is_ahead_of(other) && !is_next
+    }
+}
+
+/// Refuses an older release, which may have holes that are known, and one that skips a minor version.
+pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
+    let (from, to): (Version, Version) = (running.parse()?, wanted.parse()?);
+    ensure!(
+        to >= from,
+        "{wanted} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
+    );
+    ensure!(
+        !to.is_far_ahead_of(from),
+        "{wanted} is more than one minor version ahead of {running}, which runs"
+    );
+    Ok(())
+}
+
+/// The tarballs of a `SHA256SUMS`, whoever has written it.
+pub(crate) fn tarballs(checksums: &[u8]) -> Vec<Tarball> {
+    let tarball = |line: &str| {
+        let (hex, name) = line.split_once("  ")?;
+        let stem =
+            name.strip_prefix("coracle-")?.strip_suffix(".tar.gz").filter(|stem| !stem.contains('/'))?;
+        let at = ["-x86_64-", "-aarch64-"].into_iter().find_map(|arch| stem.find(arch))?;
+        let (version, target) = (stem[..at].to_owned(), stem[at + 1..].to_owned());
+        Some(Tarball {
+            name: name.to_owned(),
+            version,
+            target,
+            digest: format!("sha256:{hex}").parse().ok()?,
+        })
+    };
+    String::from_utf8_lossy(checksums).lines().filter_map(tarball).collect()
+}
+
+/// The tarball for this machine, if a key that it trusts has signed the list.
+pub(crate) fn own_tarball(data_dir: &Path, checksums: &[u8], signature: &str) -> Result<Tarball> {
+    let signature =
+        Signature::decode(signature).map_err(|error| anyhow!("the signature is none: {error}"))?;
+    let is_signed =
+        trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
+    ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
+    let (all, targets) = (tarballs(checksums), own_targets());
+    let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
+    own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
+}
+
+/// The targets whose programs run where this one does, the best first.
+fn own_targets() -> Vec<String> {
+    let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
+        (true, _) => &["apple-darwin"],
+        (_, true) => &["unknown-linux-musl"],
+        _ => &["unknown-linux-gnu", "unknown-linux-musl"],
+    };
+    systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH)).collect()
+}
+
+/// The key that this program was built with, and those of [`KEYS_FILE`]. None ever comes from the cluster: who takes
+/// over a master must not get to run programs on the machines.
+fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
+    let path = data_dir.join(KEYS_FILE);
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read.with_context(|| path.display().to_string())?,
+    };
+    let lines = text.lines().chain(option_env!("CORACLE_RELEASE_KEY")).map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("untrusted comment:"));
+    let keys: Result<Vec<_>, _> = lines.map(PublicKey::from_base64).collect();
+    let keys = keys.map_err(|error| anyhow!("{} has a line that is no key: {error}", path.display()))?;
+    ensure!(
+        !keys.is_empty(),
+        "this machine trusts no key: copy the release's minisign.pub to {}",
+        path.display()
+    );
+    Ok(keys)
+}
+
+/// Checks that `file` is this tarball.
+pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
+    let (mut source, mut hasher) =
+        (File::open(file).with_context(|| file.display().to_string())?, Sha256::new());
+    let mut buffer = vec![0; 64 << 10];
+    while let length @ 1.. = source.read(&mut buffer)? {
+        hasher.update(&buffer[..length]);
+    }
+    let is_same = hasher.finalize()[..] == tarball.digest.as_bytes()[..];
+    ensure!(is_same, "{} does not have the digest that {CHECKSUMS} names", tarball.name);
+    Ok(())
+}
+
+/// Checks the digest of `file`, and writes the program in it to `to`. No path of the archive is used.
+pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
+    check_digest(tarball, file)?;
+    let wanted = format!("coracle-{}-{}/coracle", tarball.version, tarball.target);
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(File::open(file)?));
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        if entry.path()? != Path::new(&wanted) {
+            continue;
+        }
+        ensure!(entry.size() <= FILE_BYTES_MAX, "{wanted} is too large");
+        let fresh = to.with_extension("new");
+        let mut program =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o700).open(&fresh)?;
+        io::copy(&mut entry, &mut program)?;
+        program.sync_all()?;
+        fs::rename(fresh, to)?;
+        return Ok(File::open(to.parent().unwrap_or(to))?.sync_all()?);
+    }
+    bail!("{} has no {wanted}", tarball.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_is_one_step_forwards() {
+        for (running, wanted, is_allowed) in [
+            ("0.1.0", "0.1.0", true),
+            ("0.1.3", "0.2.0-rc.1", true),
+            ("0.9.0", "1.0.2", true),
+            ("0.1.0", "0.3.0", false),
+            ("0.9.0", "1.1.0", false),
+            ("0.2.1", "0.2.0", false),
+            ("0.1.0", "new", false),
+        ] {
+            assert_eq!(check_step(running, wanted).is_ok(), is_allowed, "{running} {wanted}");
+        }
+    }
+
+    #[test]
+    fn tarballs_are_known_by_their_names() {
+        let hex = Digest::of(b"").to_hex();
+        let names =
+            ["coracle-0.2.0-rc.1-aarch64-apple-darwin.tar.gz", "install.sh", "coracle-1-x86_64-/../x.tar.gz"];
+        let found = tarballs(names.map(|name| format!("{hex}  {name}\n")).concat().as_bytes());
+        let found: Vec<_> = found.iter().map(|one| (one.version.as_str(), one.target.as_str())).collect();
+        assert_eq!(found, [("0.2.0-rc.1", "aarch64-apple-darwin")]);
+    }
+}

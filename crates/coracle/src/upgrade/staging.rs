@@ -1,0 +1,97 @@
+//! Makes a program the next trial. Whatever can be found wrong without stopping anything is found here.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::release::{self, Tarball};
+use super::state::{Program, Releases, State, Trial};
+use super::wire::Terms;
+use crate::datadir::{self, make_private};
+
+/// How long a new program may take to tell its version.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// On whose behalf, and on which terms.
+#[derive(Debug, Clone)]
+pub(crate) struct Request {
+    pub(crate) order: String,
+    pub(crate) terms: Terms,
+    pub(crate) is_local: bool,
+}
+
+/// Whether a tarball is still to be installed.
+pub(crate) fn is_needed(releases: &Releases, tarball: &Tarball) -> Result<bool> {
+    let state = releases.load()?;
+    release::check_step(&state.current.version, &tarball.version)?;
+    Ok(state.current.digest != Some(tarball.digest.to_hex()))
+}
+
+/// Unpacks `file`, which is to be `tarball`, and makes its program the next trial.
+pub(crate) async fn install(
+    releases: &Releases,
+    tarball: &Tarball,
+    file: &Path,
+    request: Request,
+) -> Result<()> {
+    let digest = tarball.digest.to_hex();
+    make_private(&releases.path(&digest))?;
+    let path = releases.program(&digest);
+    let unpacked = (tarball.clone(), file.to_owned(), path.clone());
+    tokio::task::spawn_blocking(move || release::unpack(&unpacked.0, &unpacked.1, &unpacked.2)).await??;
+    let program = describe(&path).await.context("the new program does not run on this machine")?;
+    ensure!(program.version == tarball.version, "the program in {} is {}", tarball.name, program.version);
+    releases.update(|state| begin(state, Program { digest: Some(digest), ..program }, request, false))
+}
+
+/// Makes the program before the current one the next trial; false if version `from` does not run. With `may_restore`
+/// also if that means going back to the data as it was before the upgrade.
+pub(crate) fn roll_back(
+    releases: &Releases,
+    from: &str,
+    request: Request,
+    may_restore: bool,
+) -> Result<bool> {
+    releases.update(|state| {
+        if state.current.version != from || state.current.digest.is_none() {
+            return Ok(false);
+        }
+        let previous = state.previous.clone().context("no earlier program is kept here")?;
+        ensure!(
+            may_restore || datadir::is_readable_by(releases.data_dir(), previous.data_format),
+            "{from} has converted the data, which {} cannot read; `coracle upgrade --local --rollback {from} \
+             --restore-data` on this machine goes back to the data from before the upgrade",
+            previous.version
+        );
+        begin(state, previous, request, true).map(|()| true)
+    })
+}
+
+fn begin(state: &mut State, program: Program, request: Request, is_rollback: bool) -> Result<()> {
+    ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is under way here");
+    let Request { order, terms, is_local } = request;
+    state.trial = Some(Trial { order, program, terms, is_local, is_rollback, has_started: false });
+    Ok(())
+}
+
+async fn describe(program: &Path) -> Result<Program> {
+    let mut command = tokio::process::Command::new(program);
+    command.args(["version", "--json"]).stdin(Stdio::null()).kill_on_drop(true);
+    let run = async {
+        loop {
+            match command.output().await {
+                // A child that another thread is starting still has the file open.
+                Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                output => return output,
+            }
+        }
+    };
+    let output = tokio::time::timeout(ANSWER_TIMEOUT, run).await.context("it does not answer")??;
+    let complaint: String = String::from_utf8_lossy(&output.stderr).chars().take(200).collect();
+    ensure!(output.status.success(), "{}: {}", output.status, complaint.trim());
+    Ok(serde_json::from_slice(&output.stdout)?)
+}

@@ -1,0 +1,160 @@
+//! `releases/` of a data directory: `state.json`, and `<digest of its tarball>/coracle` for each program.
+//!
+//! The installed program reads the state that later releases write, so fields are only ever added. Launcher, running
+//! program and command line change it under a lock.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+
+use super::wire::Terms;
+use crate::datadir::{self, make_private, write_private};
+
+/// Outcomes that are remembered, so that no order is carried out twice; older ones are forgotten.
+const OUTCOMES_MAX: usize = 16;
+
+/// A program, as `coracle version --json` describes it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Program {
+    pub(crate) version: String,
+    /// The format of data directories that it writes.
+    pub(crate) data_format: u32,
+    /// The oldest format whose programs read that.
+    pub(crate) oldest_reader: u32,
+    /// The digest of its tarball, in hexadecimal; none for the installed program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) digest: Option<String>,
+}
+
+impl Default for Program {
+    /// This one, as if it were the installed one.
+    fn default() -> Self {
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Self { version, data_format: datadir::FORMAT, oldest_reader: datadir::OLDEST_READER, digest: None }
+    }
+}
+
+/// Which programs a machine has.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct State {
+    /// The version of the installed program when it last started.
+    pub(crate) installed: String,
+    /// What runs, unless there is a trial.
+    pub(crate) current: Program,
+    /// What ran before it.
+    pub(crate) previous: Option<Program>,
+    pub(crate) trial: Option<Trial>,
+    /// The oldest first.
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+/// A program that is to prove itself.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Trial {
+    pub(crate) order: String,
+    pub(crate) program: Program,
+    pub(crate) terms: Terms,
+    /// Whether it was ordered on this machine; it need not reach the cluster then.
+    pub(crate) is_local: bool,
+    pub(crate) is_rollback: bool,
+    /// Whether it has had its one start.
+    pub(crate) has_started: bool,
+}
+
+/// What came of an order.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) order: String,
+    pub(crate) error: Option<String>,
+}
+
+impl State {
+    pub(crate) fn outcome(&self, order: &str) -> Option<&Outcome> {
+        self.outcomes.iter().find(|one| one.order == order)
+    }
+
+    pub(crate) fn record(&mut self, order: &str, error: Option<String>) {
+        self.outcomes.push(Outcome { order: order.to_owned(), error });
+        self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
+    }
+
+    /// Makes the program on trial the current one.
+    pub(crate) fn confirm(&mut self) {
+        let Some(trial) = self.trial.take() else { return };
+        let before = std::mem::replace(&mut self.current, trial.program);
+        self.previous = (!trial.is_rollback).then_some(before);
+        self.record(&trial.order, None);
+    }
+}
+
+/// The folder; it is made by the first upgrade.
+#[derive(Debug, Clone)]
+pub(crate) struct Releases {
+    data_dir: PathBuf,
+}
+
+impl Releases {
+    pub(crate) fn of(data_dir: &Path) -> Self {
+        Self { data_dir: data_dir.to_owned() }
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.data_dir.join("releases").join(name)
+    }
+
+    /// The program of the tarball with this digest.
+    pub(crate) fn program(&self, digest: &str) -> PathBuf {
+        self.path(digest).join("coracle")
+    }
+
+    /// The state; that of a machine which runs this program where there is none.
+    pub(crate) fn load(&self) -> Result<State> {
+        let path = self.path("state.json");
+        match fs::read(&path) {
+            Ok(json) => serde_json::from_slice(&json).with_context(|| path.display().to_string()),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                Ok(State { installed: Program::default().version, ..State::default() })
+            }
+            Err(error) => Err(error).with_context(|| path.display().to_string()),
+        }
+    }
+
+    /// Changes the state; it is on disk when this returns. Nothing is written if `change` fails.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
+        make_private(&self.path(""))?;
+        let folder = File::open(self.path(""))?;
+        flock(&folder, FlockOperation::LockExclusive)?;
+        let mut state = self.load()?;
+        let outcome = change(&mut state)?;
+        let path = self.path("state.json");
+        write_private(&path, &serde_json::to_string_pretty(&state)?)
+            .with_context(|| path.display().to_string())?;
+        folder.sync_all()?;
+        Ok(outcome)
+    }
+
+    /// Removes the programs that `state` does not name, also those whose download was only begun.
+    pub(crate) fn prune(&self, state: &State) {
+        let programs =
+            [Some(&state.current), state.previous.as_ref(), state.trial.as_ref().map(|it| &it.program)];
+        let kept: Vec<&str> = programs.into_iter().filter_map(|program| program?.digest.as_deref()).collect();
+        for entry in fs::read_dir(self.path("")).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.len() == 64 && !kept.contains(&name.as_str()) {
+                // What stays only takes room, and the next upgrade tries again.
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+    }
+}

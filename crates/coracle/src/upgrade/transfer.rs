@@ -1,0 +1,149 @@
+//! Releases travel through the cluster's own registry, which every node reaches by the way that it reaches the API.
+//! Nothing that comes from there is trusted: the caller checks it.
+
+use std::io::Read as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use coracle_images::{Digest, media};
+use http::header::{CONTENT_TYPE, LOCATION, RANGE};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use kube::client::Body;
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+
+use super::release::{CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
+
+/// The repository; every node may read it.
+pub(crate) const REPOSITORY: &str = "kube-system/coracle-releases";
+/// Bytes of one request of an upload, which must be answered within the client's time limit also on a slow link.
+const CHUNK_BYTES: u64 = 1 << 20;
+/// A download that stands still for so long is begun again where it stands.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pauses after a download has broken off, doubling.
+const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
+/// Bytes of a refusal that are shown.
+const REFUSAL_BYTES_MAX: usize = 4096;
+
+/// An answer that trying again will not change.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refused(String);
+
+/// Pushes the list of a release, and those of its tarballs that are given, which lie in `folder`. The release before it
+/// loses its tag, and the registry removes it in time.
+pub(crate) async fn push(
+    client: &kube::Client,
+    folder: &Path,
+    checksums: &[u8],
+    tarballs: &[Tarball],
+) -> Result<()> {
+    let descriptor = |digest: Digest, size: u64| json!({"mediaType": "application/octet-stream", "digest": digest, "size": size});
+    push_blob(client, Digest::of(checksums), checksums).await?;
+    let mut layers = Vec::new();
+    for tarball in tarballs {
+        let file = std::fs::File::open(folder.join(&tarball.name))?;
+        layers.push(descriptor(tarball.digest, file.metadata()?.len()));
+        push_blob(client, tarball.digest, file).await.with_context(|| tarball.name.clone())?;
+    }
+    let config = descriptor(Digest::of(checksums), checksums.len() as u64);
+    let manifest =
+        json!({"schemaVersion": 2, "mediaType": media::MANIFEST, "config": config, "layers": layers});
+    let request =
+        Request::put(format!("/v2/{REPOSITORY}/manifests/latest")).header(CONTENT_TYPE, media::MANIFEST);
+    send(client, request, serde_json::to_vec(&manifest)?).await.map(drop)
+}
+
+async fn push_blob(client: &kube::Client, digest: Digest, mut source: impl std::io::Read) -> Result<()> {
+    if send(client, Request::head(blob_path(digest)), Vec::new()).await.is_ok() {
+        return Ok(());
+    }
+    let begun = send(client, Request::post(format!("/v2/{REPOSITORY}/blobs/uploads/")), Vec::new()).await?;
+    let upload = begun.headers().get(LOCATION).context("the registry names no upload")?.to_str()?;
+    loop {
+        let mut chunk = Vec::new();
+        if source.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 {
+            return send(client, Request::put(format!("{upload}?digest={digest}")), chunk).await.map(drop);
+        }
+        send(client, Request::builder().method(Method::PATCH).uri(upload), chunk).await?;
+    }
+}
+
+/// The list of a release.
+pub(crate) async fn fetch_checksums(client: &kube::Client, digest: Digest) -> Result<Vec<u8>> {
+    persist(|| async {
+        let answer = send(client, Request::get(blob_path(digest)), Vec::new()).await?;
+        tokio::time::timeout(STALL_TIMEOUT, read(answer.into_body(), CHECKSUMS_BYTES_MAX)).await?
+    })
+    .await
+}
+
+/// Downloads a blob to `file`, behind what is there from an earlier try.
+pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) -> Result<()> {
+    let local = |error: std::io::Error| Refused(format!("{}: {error}", file.display()));
+    persist(|| async {
+        let mut out =
+            tokio::fs::OpenOptions::new().append(true).create(true).open(file).await.map_err(local)?;
+        let mut length = out.metadata().await.map_err(local)?.len();
+        let request = Request::get(blob_path(digest)).header(RANGE, format!("bytes={length}-"));
+        let answer = send(client, request, Vec::new()).await?;
+        if answer.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+            return Ok(());
+        }
+        let mut body = answer.into_body();
+        while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
+            let Ok(piece) = frame?.into_data() else { continue };
+            length += piece.len() as u64;
+            ensure!(length <= FILE_BYTES_MAX, Refused("the tarball is too large".to_owned()));
+            out.write_all(&piece).await.map_err(local)?;
+            // The next try goes by the file's length.
+            out.flush().await.map_err(local)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Tries until it works or is refused: links of devices come and go.
+async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    let mut pause = RETRY.0;
+    loop {
+        match attempt().await {
+            Err(error) if !error.is::<Refused>() => {
+                tracing::warn!(error = format!("{error:#}"), "the download of a release has broken off");
+            }
+            outcome => return outcome,
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY.1);
+    }
+}
+
+async fn send(
+    client: &kube::Client,
+    request: http::request::Builder,
+    body: Vec<u8>,
+) -> Result<Response<Body>> {
+    let answer = client.send(request.body(Body::from(body))?).await?;
+    let code = answer.status();
+    if code.is_success() || code == StatusCode::RANGE_NOT_SATISFIABLE {
+        return Ok(answer);
+    }
+    let text = read(answer.into_body(), REFUSAL_BYTES_MAX).await.unwrap_or_default();
+    let why = format!("the registry answers {code}: {}", String::from_utf8_lossy(&text));
+    if code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS {
+        bail!(Refused(why));
+    }
+    bail!(why)
+}
+
+async fn read(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
+    let whole = Limited::new(body, bytes_max).collect().await.map_err(anyhow::Error::from_boxed)?;
+    Ok(whole.to_bytes().to_vec())
+}
+
+fn blob_path(digest: Digest) -> String {
+    format!("/v2/{REPOSITORY}/blobs/{digest}")
+}
