@@ -2,6 +2,7 @@
 
 mod aggregation;
 mod attacks;
+mod autonomy;
 mod autoscaling;
 mod certificates;
 mod clock;

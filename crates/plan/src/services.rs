@@ -651,4 +651,37 @@ mod tests {
         let others = [annotated("default", "mine"), annotated("other", "kubernetes")];
         assert!(of(&[], &others).host_routes.is_empty());
     }
+
+    #[test]
+    fn an_autonomous_node_keeps_to_its_own_endpoints() {
+        // Node, ready, serving.
+        type Row = (&'static str, bool, bool);
+        let ready_at = |is_headless: bool, rows: &[Row]| {
+            let endpoint = |&(node, ready, serving): &Row| Endpoint {
+                address: [10, 128, 0, 1].into(),
+                port: 80,
+                node: node.into(),
+                hostname: String::new(),
+                ready,
+                serving,
+                terminating: false,
+            };
+            let endpoints = rows.iter().map(endpoint).collect();
+            let port =
+                Port { name: String::new(), protocol: Protocol::Tcp, port: 80, node_port: 0, endpoints };
+            let cluster_ips = if is_headless { Vec::new() } else { vec![[10, 0, 0, 9].into()] };
+            let mut service = Service { cluster_ips, ports: vec![port], ..Service::default() };
+            service.keep_to_node("a");
+            service.ports[0]
+                .endpoints
+                .iter()
+                .filter(|one| one.ready)
+                .map(|one| one.node.as_str())
+                .collect::<String>()
+        };
+        assert_eq!(ready_at(false, &[("a", true, true), ("b", true, true)]), "a");
+        assert_eq!(ready_at(false, &[("a", false, true), ("b", true, true)]), "a", "it was away");
+        assert_eq!(ready_at(false, &[("a", false, false), ("b", true, true), ("c", false, true)]), "b");
+        assert_eq!(ready_at(true, &[("a", false, true), ("b", true, true)]), "ab");
+    }
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod agents;
+mod autonomy;
 mod compiling;
 mod console;
 mod controls;
@@ -15,7 +16,11 @@ mod masters;
 mod pytest;
 mod run;
 mod runtimes;
+mod site;
+mod skew;
+mod stolen;
 mod supervised;
+mod upgrades;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

@@ -1,0 +1,164 @@
+//! A device without its master: it starts again from what it knows, and catches up when it returns.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_pki::{CertRequest, Pki, Usage, tls};
+use coracle_testkit::eventually;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::site::{Site, ask};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+
+const SHOP: &str = r#"
+{apiVersion: v1, kind: ConfigMap, metadata: {name: words}, data: {a: configured}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: words}, stringData: {a: secret}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: friends}
+spec: {podSelector: {matchLabels: {app: web}}, ingress: [{from: [{podSelector: {matchLabels: {role: friend}}}]}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec: {containers: [{name: c, image: coracle.local/default/web, imagePullPolicy: Always}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: friend, labels: {role: friend}}
+spec: {containers: [{name: c, image: coracle.local/samples/caller, ports: [{containerPort: 8080, hostPort: 18081}]}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: stranger}
+spec: {containers: [{name: c, image: coracle.local/samples/caller, ports: [{containerPort: 8080, hostPort: 18082}]}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: reader}
+spec:
+  volumes: [{name: map, configMap: {name: words}}, {name: secret, secret: {secretName: words}}]
+  containers:
+  - name: c
+    image: coracle.local/samples/toolbox
+    volumeMounts: [{name: map, mountPath: /map}, {name: secret, mountPath: /secret}]
+    command:
+    - sh
+    - -c
+    - |
+      test -s /var/run/secrets/kubernetes.io/serviceaccount/token &&
+        echo "has `cat /map/a` `cat /secret/a` $KUBERNETES_SERVICE_HOST"
+      sleep 3600
+"#;
+
+/// What the pod at a host port of the device gets from the Service `web`, by its name.
+async fn fetched(site: &Site, port: u16) -> Result<String> {
+    let mut stream = tokio::net::TcpStream::connect((site.ip(1), port)).await?;
+    stream.write_all(b"GET /?url=http://web/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer)
+}
+
+/// Waits until the shop works, in the run of its containers with this number.
+async fn works(site: &Site, reader: &Value, run: u32) -> Result<()> {
+    let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
+    let log = site.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
+    eventually("the shop to work", || async {
+        let said = fs::read_to_string(&log)?;
+        ensure!(said.contains("has configured secret 10.0.0.1"), "{said}");
+        let friend = fetched(site, 18081).await?;
+        ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
+        let stranger = fetched(site, 18082).await?;
+        ensure!(stranger.contains("cannot fetch"), "{stranger}");
+        Ok(())
+    })
+    .await
+}
+
+/// Exchanges the certificates of `node` for ones that have ended, as a year does.
+pub(crate) fn expire(site: &Site, node: &str, uid: &Value) -> Result<()> {
+    let pki = Pki::load_or_create(Some(&site.data("master").join("pki")))?;
+    let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
+    let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
+    for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)] {
+        let request =
+            request.to_pkcs10_with(&fs::read_to_string(site.key_file(node, &format!("{name}.key")))?)?;
+        fs::write(
+            site.key_file(node, &format!("{name}.crt")),
+            pki.sign_with_uid(&request, usage, -60, uid.as_str())?,
+        )?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_key() -> Result<()> {
+    let site = Site::new();
+    let master = site.start_master();
+    let token = site.token();
+    let start = || site.start_agent("edge", 1, &token, &["--autonomous"]);
+    let agent = start();
+    let node = site.ready("/api/v1/nodes/edge").await?;
+    let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
+    crate::output(&site.data("master"), &["image", "push", hello, "default/web:latest"]);
+    site.apply(SHOP).await?;
+    let reader = site.ready(&format!("{PODS}/reader")).await?;
+    works(&site, &reader, 0).await?;
+    for pod in ["web", "friend", "stranger"] {
+        site.ready(&format!("{PODS}/{pod}")).await?;
+    }
+
+    // An orderly stop saves the last routing at once, where a running agent takes a second or two.
+    drop(master);
+    stop(agent)?;
+    expire(&site, "edge", &node["metadata"]["uid"])?;
+    let agent = start();
+    works(&site, &reader, 1).await?;
+    let spool = site.data("edge").join("edge/kubelet/events.jsonl");
+    eventually("events to be kept", || async {
+        let kept = fs::read_to_string(&spool)?;
+        ensure!(kept.lines().any(|line| line.contains("reader") && line.contains("Started")), "{kept}");
+        Ok(())
+    })
+    .await?;
+    drop(agent);
+
+    let _master = site.start_master();
+    let returned = k8s_openapi::jiff::Timestamp::now();
+    let _agent = start();
+    let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 2;
+    site.until(&format!("{PODS}/reader"), restarts).await?;
+    ensure!(tls::validity(&site.credential("edge").cert_pem)?.1 > returned.as_second());
+    // The start without a master has arrived, between the two others.
+    let starts = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
+    site.until(starts, |list| {
+        let counts =
+            list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
+        counts.sum::<u64>() >= 3
+    })
+    .await?;
+    // That needs the certificate for serving, too.
+    let admin = site.admin().await;
+    eventually("the log of the run without a master", || async {
+        let (_, log) = ask(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
+        ensure!(log.contains("has configured secret"), "{log}");
+        Ok(())
+    })
+    .await
+}
+
+fn stop(mut process: crate::Process) -> Result<()> {
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&process.0),
+        rustix::process::Signal::TERM,
+    )?;
+    ensure!(process.0.wait()?.success());
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! A master and devices as processes, at loopback addresses of their own, so that each can be started again as it was.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use anyhow::{Result, ensure};
+use coracle_pki::{Credential, tls};
+use coracle_testkit::eventually;
+use http::Request;
+use serde_json::Value;
+
+use crate::{Process, coracle, output, started};
+
+pub(crate) struct Site {
+    pub(crate) dir: tempfile::TempDir,
+    /// The first of eight addresses, which is the master's.
+    first: u8,
+}
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        static NEXT: AtomicU8 = AtomicU8::new(8);
+        tls::install();
+        Self { dir: tempfile::tempdir().unwrap(), first: NEXT.fetch_add(8, Ordering::Relaxed) }
+    }
+
+    pub(crate) fn ip(&self, index: u8) -> String {
+        let [.., high, low] = std::process::id().to_be_bytes();
+        format!("127.{}.{low}.{}", 128 + high % 100, self.first + index)
+    }
+
+    /// The data directory of `master`, or of a node.
+    pub(crate) fn data(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("https://{}:6443", self.ip(0))
+    }
+
+    pub(crate) fn start_master(&self) -> Process {
+        let arguments = ["server", "--name", "m", "--bind-address", &self.ip(0), "--peer-port", "2380"];
+        started(coracle(&self.data("master"), &arguments), "kubeconfig: ").0
+    }
+
+    pub(crate) fn token(&self) -> String {
+        output(&self.data("master"), &["token", "create", "--agent"])
+    }
+
+    /// Starts the agent of the node `name`, at the address `index`.
+    pub(crate) fn start_agent(&self, name: &str, index: u8, token: &str, more: &[&str]) -> Process {
+        let (ip, url) = (self.ip(index), self.url());
+        let own = ["agent", "--node-name", name, "--node-ip", &ip, "--server", &url, "--token", token];
+        // How full the disk of this machine is must not matter.
+        let room = ["--eviction-hard=", "--image-gc-high-threshold=100"];
+        started(coracle(&self.data(name), &[&own[..], &room, more].concat()), "node ").0
+    }
+
+    pub(crate) async fn admin(&self) -> kube::Client {
+        coracle_client::remote(&self.data("master").join("kubeconfig"), "test").await.unwrap()
+    }
+
+    /// A file of a node's keys.
+    pub(crate) fn key_file(&self, node: &str, file: &str) -> PathBuf {
+        self.data(node).join(node).join("pki").join(file)
+    }
+
+    /// What a thief finds on a node.
+    pub(crate) fn credential(&self, node: &str) -> Credential {
+        let read = |file| std::fs::read_to_string(self.key_file(node, file)).unwrap();
+        Credential { cert_pem: read("client.crt"), key_pem: read("client.key") }
+    }
+
+    /// A client with a certificate or without, as itself or as another user.
+    pub(crate) fn client(&self, credential: Option<&Credential>, as_user: Option<&str>) -> kube::Client {
+        let ca_pem = std::fs::read_to_string(self.data("master").join("pki/ca.crt")).unwrap();
+        let servers = coracle_client::ApiServers::new(&[self.url()]).unwrap();
+        let tls = tls::client(credential, &ca_pem).unwrap();
+        match as_user {
+            Some(user) => coracle_client::remote_as(&servers, tls, user, "test").unwrap(),
+            None => coracle_client::remote_over(&servers, tls, None, "test").unwrap(),
+        }
+    }
+
+    pub(crate) async fn apply(&self, manifest: &str) -> Result<()> {
+        let (file, client) = (self.dir.path().join("manifest.yaml"), self.admin().await);
+        std::fs::write(&file, manifest)?;
+        for document in coracle::manifest::read(&file)? {
+            // A pod waits for the ServiceAccount of its namespace.
+            eventually("an object to be taken", || async {
+                Ok(coracle::manifest::apply(&client, &document).await?)
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the object at `path` is as `is_so` wants it.
+    pub(crate) async fn until(&self, path: &str, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
+        let client = self.admin().await;
+        eventually(path, || async {
+            let object: Value = client.request(Request::get(path).body(Vec::new())?).await?;
+            ensure!(is_so(&object), "{object}");
+            Ok(object)
+        })
+        .await
+    }
+
+    /// Waits until a Node or a pod is Ready.
+    pub(crate) async fn ready(&self, path: &str) -> Result<Value> {
+        self.until(path, |object| {
+            let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+            conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
+        })
+        .await
+    }
+}
+
+/// The code and the body of an answer. The body of a `PATCH` is a merge patch.
+pub(crate) async fn ask(
+    client: &kube::Client,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Result<(u16, String)> {
+    let form = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let body = if body.is_null() { Vec::new() } else { serde_json::to_vec(body)? };
+    send(client, Request::builder().method(method).uri(path).header("content-type", form).body(body)?).await
+}
+
+pub(crate) async fn send(client: &kube::Client, request: Request<Vec<u8>>) -> Result<(u16, String)> {
+    let answer = client.send(request.map(Into::into)).await?;
+    let code = answer.status().as_u16();
+    Ok((code, String::from_utf8_lossy(&answer.into_body().collect_bytes().await?).into_owned()))
+}

@@ -1,0 +1,201 @@
+//! What a thief can do with the key of a device, before and after its Node is deleted.
+
+use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use coracle_images::Digest;
+use coracle_pki::{CertRequest, Credential};
+use coracle_testkit::eventually;
+use http::Request;
+use serde_json::{Value, json};
+
+use crate::autonomy::expire;
+use crate::site::{Site, ask, send};
+
+const NODE: &str = "/api/v1/nodes/edge";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const PROXY: Option<&str> = Some("system:kube-proxy");
+const GATEWAY_SECRETS: &str = "/api/v1/namespaces/coracle-gateway/secrets";
+
+const OBJECTS: &str = "
+{apiVersion: v1, kind: Secret, metadata: {name: own}, stringData: {a: b}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: other}, stringData: {tls.crt: a, tls.key: b}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop}
+spec:
+  tls: [{hosts: [shop.example], secretName: other}]
+  rules: [{host: shop.example, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: s, port: {number: 80}}}}]}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: own}
+spec: {nodeName: edge, containers: [{name: c, image: 'coracle.local/default/own:v1', envFrom: [{secretRef: {name: own}}]}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: other, labels: {app: bank}, annotations: {note: hunter2}}
+spec:
+  nodeSelector: {nowhere: hunter2}
+  containers: [{name: c, image: 'coracle.local/default/other:v1', args: [hunter2], env: [{name: PASSWORD, value: hunter2}]}]
+";
+
+/// A site whose device `edge` has been carried off; its master, and the uid of its Node.
+async fn robbed() -> Result<(Site, crate::Process, String, Value)> {
+    let site = Site::new();
+    let master = site.start_master();
+    let token = site.token();
+    let agent = site.start_agent("edge", 1, &token, &["--autonomous"]);
+    let node = site.ready(NODE).await?;
+    drop(agent);
+    Ok((site, master, token, node["metadata"]["uid"].clone()))
+}
+
+async fn code(client: &kube::Client, path: &str) -> Result<u16> {
+    Ok(ask(client, "GET", path, &Value::Null).await?.0)
+}
+
+async fn until_code(client: &kube::Client, path: &str, wanted: u16) -> Result<()> {
+    eventually(path, || async {
+        let code = code(client, path).await?;
+        ensure!(code == wanted, "{code}");
+        Ok(())
+    })
+    .await
+}
+
+fn mirror_pod(node_uid: &Value) -> Value {
+    let owner =
+        json!({"apiVersion": "v1", "kind": "Node", "name": "edge", "uid": node_uid, "controller": true});
+    json!({"metadata": {"name": "mirror", "labels": {"app": "bank"}, "ownerReferences": [owner],
+            "annotations": {"kubernetes.io/config.mirror": "x"}},
+        "spec": {"nodeName": "edge", "containers": [{"name": "c", "image": "coracle.local/default/other:v1"}]}})
+}
+
+#[tokio::test]
+async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
+    let (site, _master, _, uid) = robbed().await?;
+    site.apply(OBJECTS).await?;
+    let (admin, key) = (site.admin().await, site.credential("edge"));
+    let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
+    let blob = |repository: &str| format!("/v2/default/{repository}/blobs/{}", Digest::of(b"1"));
+    for repository in ["own", "other"] {
+        let upload = format!("/v2/default/{repository}/blobs/uploads/?digest={}", Digest::of(b"1"));
+        ensure!(ask(&admin, "POST", &upload, &json!(1)).await?.0 == 201);
+    }
+    site.until(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
+    until_code(&node, "/api/v1/namespaces/default/secrets/own", 200).await?;
+    until_code(&node, &blob("own"), 200).await?;
+
+    // A pod that it writes itself gets it neither a Service's traffic nor an image.
+    let (created, mirror) = ask(&node, "POST", PODS, &mirror_pod(&uid)).await?;
+    ensure!(created == 201 && !mirror.contains("bank"), "{mirror}");
+    until_code(&node, &format!("{PODS}/mirror"), 200).await?;
+    let labels = |labels: Value| json!({"metadata": {"labels": labels}});
+    let grant = labels(json!({"node-restriction.kubernetes.io/gateway-certificates": "true"}));
+    let attempts = [
+        ("GET", "/api/v1/namespaces/default/secrets/other", Value::Null),
+        ("GET", "/api/v1/secrets", Value::Null),
+        ("GET", "/api/v1/configmaps", Value::Null),
+        ("GET", GATEWAY_SECRETS, Value::Null),
+        ("GET", &format!("{GATEWAY_SECRETS}?watch=true"), Value::Null),
+        ("GET", &format!("{PODS}/other"), Value::Null),
+        ("GET", &format!("{PODS}/other/log"), Value::Null),
+        ("GET", &blob("other"), Value::Null),
+        ("GET", "/v2/_catalog", Value::Null),
+        ("POST", "/v2/default/own/blobs/uploads/", Value::Null),
+        ("POST", "/v2/kube-system/coracle-releases/blobs/uploads/", Value::Null),
+        ("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}})),
+        ("PATCH", &format!("{PODS}/other/status"), json!({"status": {"podIP": "10.128.0.9"}})),
+        ("PATCH", NODE, labels(json!({"coracle.dev/autonomous": null}))),
+        ("PATCH", &format!("{NODE}/status"), labels(json!({"coracle.dev/autonomous": "false"}))),
+        ("PATCH", NODE, grant.clone()),
+        ("PATCH", NODE, json!({"metadata": {"finalizers": ["example.com/stay"]}})),
+        ("PATCH", "/api/v1/namespaces/kube-system/configmaps/coracle-master-m", json!({})),
+    ];
+    for (method, path, body) in &attempts {
+        for client in [&node, &proxy] {
+            let (code, answer) = ask(client, method, path, body).await?;
+            ensure!(code == 403, "{method} {path}: {code} {answer}");
+        }
+    }
+    ensure!(code(&site.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
+
+    // NetworkPolicies need the labels of other pods, and get no more in any form.
+    let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+    let metadata = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+    for form in
+        ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf", table, metadata]
+    {
+        for query in ["includeObject=Object", "pretty=true", "watch=true&timeoutSeconds=1"] {
+            let request = Request::get(format!("/api/v1/pods?{query}")).header("accept", form);
+            let seen = send(&proxy, request.body(Vec::new())?).await?.1;
+            ensure!(seen.contains("bank") && !seen.contains("hunter2"), "{form} {query}: {seen}");
+            if form != "application/json" {
+                break;
+            }
+        }
+    }
+    ensure!(ask(&admin, "PATCH", NODE, &grant).await?.0 == 200);
+    until_code(&proxy, GATEWAY_SECRETS, 200).await
+}
+
+/// Asks for a new certificate by the key of an old one; the answer's code.
+async fn by_key(site: &Site, old: &Credential) -> Result<u16> {
+    let request =
+        CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10_with(&old.key_pem)?;
+    let body = json!({"certificate": old.cert_pem, "request": request});
+    Ok(ask(&site.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
+}
+
+/// A certificate for a key of the thief's own, as a renewal gets it.
+async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
+    let base64 = base64::engine::general_purpose::STANDARD;
+    let (request, key_pem) = CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10()?;
+    let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet", "request": base64.encode(request),
+        "usages": ["digital signature", "client auth"]});
+    ensure!(
+        ask(node, "POST", REQUESTS, &json!({"metadata": {"name": "spare"}, "spec": spec})).await?.0 == 201
+    );
+    let signed =
+        site.until(&format!("{REQUESTS}/spare"), |it| it["status"]["certificate"].is_string()).await?;
+    let cert_pem = base64.decode(signed["status"]["certificate"].as_str().context("no certificate")?)?;
+    Ok(Credential { cert_pem: String::from_utf8(cert_pem)?, key_pem })
+}
+
+#[tokio::test]
+async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
+    let (site, _master, token, uid) = robbed().await?;
+    let key = site.credential("edge");
+    let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
+    let spare = site.client(Some(&spare_key(&site, &node).await?), None);
+    ensure!(code(&spare, NODE).await? == 200 && by_key(&site, &key).await? == 201);
+    let watch = Request::get("/api/v1/services?watch=true").body(Vec::new().into())?;
+    let watch = proxy.send(watch).await?;
+
+    ensure!(ask(&site.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
+    until_code(&node, "/version", 401).await?;
+    site.apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
+        .await?;
+    let seen = tokio::time::timeout(crate::LIMIT, watch.into_body().collect_bytes()).await??;
+    ensure!(!String::from_utf8_lossy(&seen).contains("later"));
+    let is_shut_out = || async {
+        for client in [&node, &proxy, &spare] {
+            ensure!(code(client, "/api/v1/services").await? == 401 && code(client, "/v2/").await? == 401);
+        }
+        ensure!(ask(&node, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "edge"}})).await?.0 == 401);
+        ensure!(by_key(&site, &key).await? == 401);
+        Ok(())
+    };
+    is_shut_out().await?;
+
+    // The device itself does not use the token of its command line again; a join would be over by now.
+    drop(site.start_agent("edge", 1, &token, &[]));
+    ensure!(code(&site.admin().await, NODE).await? == 404);
+    expire(&site, "edge", &uid)?;
+    let _agent = site.start_agent("edge", 1, &site.token(), &[]);
+    site.ready(NODE).await?;
+    is_shut_out().await
+}

@@ -1,0 +1,172 @@
+//! `coracle upgrade`. The programs of these releases are scripts that name a version and then become the program under
+//! test, or misbehave.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use coracle_images::Digest;
+use coracle_testkit::tool;
+use serde_json::Value;
+
+use crate::site::Site;
+use crate::{failure, output};
+
+const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
+const POD: &str = "/api/v1/namespaces/default/pods/web";
+
+/// A key pair of minisign.
+struct Signer(PathBuf);
+
+impl Signer {
+    fn new(folder: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&folder)?;
+        let mut make = Command::new("minisign");
+        ensure!(
+            make.args(["-G", "-W", "-p", "pub", "-s", "key"]).current_dir(&folder).output()?.status.success()
+        );
+        Ok(Self(folder))
+    }
+
+    fn be_trusted_by(&self, data: &Path) -> Result<()> {
+        fs::create_dir_all(data)?;
+        Ok(fs::copy(self.0.join("pub"), data.join("release.pub")).map(drop)?)
+    }
+
+    /// The folder of a release whose program writes data of `format`, and runs `script`.
+    fn release(&self, version: &str, format: u32, script: &str) -> Result<String> {
+        let stem = format!("coracle-{version}-{}-unknown-linux-musl", std::env::consts::ARCH);
+        let about = format!(r#"{{"version":"{version}","dataFormat":{format},"oldestReader":{format}}}"#);
+        let program =
+            format!("#!/bin/sh\nif [ \"$1\" = version ]; then echo '{about}'; exit; fi\n{script}\n");
+        let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(Vec::new(), Default::default()));
+        let mut header = tar::Header::new_gnu();
+        header.set_size(program.len() as u64);
+        archive.append_data(&mut header, format!("{stem}/coracle"), program.as_bytes())?;
+        let tarball = archive.into_inner()?.finish()?;
+        let digest = Digest::of(&tarball).to_hex();
+        let folder = self.0.join(&digest);
+        fs::create_dir_all(&folder)?;
+        fs::write(folder.join(format!("{stem}.tar.gz")), tarball)?;
+        fs::write(folder.join("SHA256SUMS"), format!("{digest}  {stem}.tar.gz\n"))?;
+        let mut sign = Command::new("minisign");
+        sign.args(["-S", "-s", "../key", "-m", "SHA256SUMS", "-x", "SHA256SUMS.sig"]).current_dir(&folder);
+        ensure!(sign.output()?.status.success());
+        Ok(folder.display().to_string())
+    }
+}
+
+/// This version, and one that is `ahead` minor versions later.
+fn version(ahead: u32) -> String {
+    if ahead == 0 {
+        return env!("CARGO_PKG_VERSION").to_owned();
+    }
+    let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
+    format!("{}.{}.0", env!("CARGO_PKG_VERSION_MAJOR"), minor + ahead)
+}
+
+fn upgrade<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
+    [&["upgrade", "--min-ready", "0s", "--wait", "2m"], arguments].concat()
+}
+
+async fn reports(site: &Site, path: &str, text: &str) -> Result<()> {
+    let has = |it: &Value| {
+        it["metadata"]["annotations"]["upgrade.coracle.dev/report"]
+            .as_str()
+            .is_some_and(|it| it.contains(text))
+    };
+    site.until(path, has).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
+    let Some(_) = tool("minisign") else { return Ok(()) };
+    let site = Site::new();
+    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("master"));
+    ["master", "a", "b"].into_iter().try_for_each(|name| signer.be_trusted_by(&site.data(name)))?;
+    let _master = site.start_master();
+    let token = site.token();
+    let (_a, b) = (site.start_agent("a", 1, &token, &[]), site.start_agent("b", 2, &token, &[]));
+    for node in ["/api/v1/nodes/a", "/api/v1/nodes/b"] {
+        site.ready(node).await?;
+        reports(&site, node, "Idle").await?;
+    }
+    reports(&site, "/api/v1/namespaces/kube-system/configmaps/coracle-master-m", "Idle").await?;
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: web},
+        spec: {nodeName: a, containers: [{name: c, image: coracle.local/samples/hello}]}}";
+    site.apply(pod).await?;
+    let pod = site.ready(POD).await?;
+    let (old, new) = (version(0), version(1));
+
+    let forged = Signer::new(site.data("forger"))?.release(&new, 1, RUN)?;
+    let said = failure(&data, &upgrade(&["--from", &forged]));
+    ensure!(said.contains("master/m: SHA256SUMS is not signed by a key"), "{said}");
+    let good =
+        signer.release(&new, 1, &format!("echo $1 >> {}/started; {RUN}", site.dir.path().display()))?;
+    ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("masters first"));
+    ensure!(output(&data, &upgrade(&["--from", &good, "--masters-only"])) == format!("master/m runs {new}"));
+
+    // The first node returns to the old program by itself, and the second is never asked.
+    let said = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
+    ensure!(said.contains(&format!("node/a: {new} failed, and {old} runs again")), "{said}");
+    ensure!(!site.data("b").join("releases").exists());
+
+    site.ready("/api/v1/nodes/a").await?;
+    let said = output(&data, &upgrade(&["--from", &good]));
+    ensure!(said == format!("master/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{said}");
+    // The installed program hands over to the release after a reboot, too.
+    drop(b);
+    let _b = site.start_agent("b", 2, &token, &[]);
+    ensure!(fs::read_to_string(site.data("started"))? == "server\nagent\nagent\nagent\n");
+
+    let said = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
+    ensure!(said == format!("node/a runs {old}"), "{said}");
+    let is_back = |now: &Value| {
+        let status = &now["status"];
+        let container = &status["containerStatuses"][0];
+        status["podIP"] == pod["status"]["podIP"]
+            && container["restartCount"] != 0
+            && container["ready"] == true
+    };
+    site.until(POD, is_back).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
+    let Some(_) = tool("minisign") else { return Ok(()) };
+    let site = Site::new();
+    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("master"));
+    let _master = site.start_master();
+    site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
+    let (old, new) = (version(0), version(1));
+    let refusal = |release: &str, more: &[&str]| {
+        failure(&data, &upgrade(&[&["--local", "--from", release], more].concat()))
+    };
+
+    let good = signer.release(&new, 2, RUN)?;
+    ensure!(refusal(&good, &[]).contains("trusts no key"));
+    signer.be_trusted_by(&data)?;
+    ensure!(refusal(&signer.release(&version(2), 1, RUN)?, &[]).contains("more than one minor version"));
+    let changed = signer.release(&new, 1, "exit 1")?;
+    let name = format!("coracle-{new}-{}-unknown-linux-musl.tar.gz", std::env::consts::ARCH);
+    fs::copy(Path::new(&good).join(&name), Path::new(&changed).join(&name))?;
+    ensure!(refusal(&changed, &[]).contains("does not have the digest"));
+
+    // It converts the data, and then hangs.
+    let converted = "format=2\noldest-reader=2\n";
+    let script = format!("cd $CORACLE_DATA_DIR; printf '{converted}' > VERSION; rm -r store; exec sleep 600");
+    let said = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
+    ensure!(said.contains(&format!("{old} runs again: it did not report in")), "{said}");
+    let kept = "/api/v1/namespaces/default/configmaps/kept";
+    site.until(kept, |_| true).await?;
+
+    ensure!(output(&data, &upgrade(&["--local", "--from", &good])) == format!("this machine runs {new}"));
+    fs::write(data.join("VERSION"), converted)?;
+    site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
+    ensure!(failure(&data, &upgrade(&["--local", "--rollback", &new])).contains("--restore-data"));
+    let said = output(&data, &upgrade(&["--local", "--rollback", &new, "--restore-data"]));
+    ensure!(said == format!("this machine runs {old}"), "{said}");
+    let is_as_before = |list: &Value| list.to_string().contains("kept") && !list.to_string().contains("lost");
+    site.until("/api/v1/namespaces/default/configmaps", is_as_before).await.map(drop)
+}

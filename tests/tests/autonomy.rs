@@ -1,0 +1,108 @@
+//! The cluster's side of an autonomous node that is away: its pods stay, and nothing waits for them.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use coracle::controls::Fault;
+use coracle_testkit::eventually;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Api;
+use kube::api::{ListParams, Patch, PatchParams};
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::fake_nodes::{has, pod_has};
+
+/// One pod of each on either node. The daemon tolerates everything, as many do.
+fn workloads(image: &str) -> String {
+    let workload = |kind: &str, name: &str, spec: &str, pod: &str| {
+        format!(
+            "{{apiVersion: apps/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}
+              selector: {{matchLabels: {{app: {name}}}}},
+              template: {{metadata: {{labels: {{app: {name}}}}}, spec: {{{pod} containers: [{{name: c, image: {image}}}]}}}}}}}}"
+        )
+    };
+    let spread = |name: &str| {
+        format!(
+            "topologySpreadConstraints: [{{maxSkew: 1, topologyKey: kubernetes.io/hostname, nodeTaintsPolicy: Honor,
+              whenUnsatisfiable: DoNotSchedule, labelSelector: {{matchLabels: {{app: {name}}}}}}}],"
+        )
+    };
+    [
+        workload("Deployment", "rolling", "replicas: 2,", &spread("rolling")),
+        workload("Deployment", "recreated", "replicas: 2, strategy: {type: Recreate},", &spread("recreated")),
+        workload("StatefulSet", "db", "replicas: 2,", &spread("db")),
+        workload("DaemonSet", "daemon", "", "tolerations: [{operator: Exists}],"),
+        "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 80}]}}".into(),
+    ]
+    .join("\n---\n")
+}
+
+/// Waits until so many pods of an image are ready on a node, and no others are there.
+async fn runs(cluster: &Cluster, node: &str, image: &str, count: usize) -> Result<()> {
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    eventually(&format!("{count} of {image} on {node}"), || async {
+        let pods = pods.list(&ListParams::default().fields(&format!("spec.nodeName={node}"))).await?.items;
+        let is_so = |pod: &Pod| {
+            let spec = pod.spec.as_ref();
+            spec.is_some_and(|spec| spec.containers[0].image.as_deref() == Some(image))
+                && coracle_testkit::pod_is_ready(pod)
+        };
+        let all: Vec<_> = pods.iter().map(|pod| (&pod.metadata.name, is_so(pod))).collect();
+        ensure!(pods.len() == count && pods.iter().all(is_so), "{all:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()> {
+    let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
+    for node in ["fake-1", "fake-2"] {
+        has(&cluster, &format!("/api/v1/nodes/{node}"), &[]).await?;
+    }
+    cluster.apply(&workloads("old")).await?;
+    runs(&cluster, "fake-1", "old", 4).await?;
+    runs(&cluster, "fake-2", "old", 4).await?;
+    // A StatefulSet is updated from its last pod on.
+    let last = pod_has(&cluster, "db-1", &[]).await?;
+    let (away, other) =
+        if last["spec"]["nodeName"] == "fake-1" { ("fake-1", "fake-2") } else { ("fake-2", "fake-1") };
+    let label = Patch::Merge(json!({"metadata": {"labels": {"coracle.dev/autonomous": "true"}}}));
+    Api::<Node>::all(cluster.client()).patch(away, &PatchParams::default(), &label).await?;
+
+    let controls = cluster.controls();
+    controls.inject(Fault::NodeDown(away.to_owned())).await?;
+    controls.advance(Duration::from_secs(60)).await?;
+    let slices = Api::<EndpointSlice>::default_namespaced(cluster.client());
+    eventually("db-1 to serve its own node only", || async {
+        let slices = slices.list(&ListParams::default().labels("kubernetes.io/service-name=db")).await?;
+        let mut endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.unwrap_or_default());
+        let own = endpoints.find(|one| one.node_name.as_deref() == Some(away)).and_then(|one| one.conditions);
+        ensure!(
+            own.as_ref().is_some_and(|it| (it.ready, it.serving) == (Some(false), Some(true))),
+            "{own:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    controls.advance(Duration::from_secs(3600)).await?;
+
+    cluster.apply(&workloads("new")).await?;
+    runs(&cluster, other, "new", 6).await?;
+    let done = [("/status/observedGeneration", json!(2)), ("/status/desiredNumberScheduled", json!(1))];
+    has(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &done).await?;
+    let kept = pod_has(&cluster, "db-1", &[("/metadata/uid", last["metadata"]["uid"].clone())]).await?;
+    ensure!(kept["metadata"]["deletionTimestamp"].is_null());
+    let node = has(&cluster, &format!("/api/v1/nodes/{away}"), &[]).await?;
+    ensure!(!node["spec"]["taints"].to_string().contains("NoExecute"), "{node}");
+
+    controls.clear_faults().await?;
+    let image = [("/spec/containers/0/image", json!("new")), ("/status/phase", json!("Running"))];
+    pod_has(&cluster, "db-1", &image).await?;
+    let updated = [("/status/updatedNumberScheduled", json!(2)), ("/status/numberAvailable", json!(2))];
+    has(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &updated).await?;
+    cluster.stop().await;
+    Ok(())
+}
