@@ -44,6 +44,9 @@ nav:
       - Gateway API: gateway-api.md
       - Certificates: certificates.md
       - Load balancers: load-balancers.md
+  - Operating:
+      - Devices without a link: edge-autonomy.md
+      - Upgrading: upgrading.md
   - Project:
       - Architecture: architecture.md
       - Decisions: decisions/README.md
