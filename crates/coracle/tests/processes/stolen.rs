@@ -105,6 +105,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
         ("GET", &format!("{PODS}/other/log"), Value::Null),
         ("GET", &blob("other"), Value::Null),
         ("GET", "/v2/_catalog", Value::Null),
+        ("POST", "/ui/api/codes", Value::Null),
         ("POST", "/v2/default/own/blobs/uploads/", Value::Null),
         ("POST", "/v2/kube-system/coracle-releases/blobs/uploads/", Value::Null),
         ("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}})),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_plan::node_access::node_of;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
@@ -35,11 +36,16 @@ impl Backend {
     /// Who makes a request; from here on it is audited.
     ///
     /// # Errors
-    /// 401 without credentials, 403 for a stream that a page of another site opens.
+    /// 401 without credentials, 403 for a node, and for a stream that a page of another site opens.
     pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, Proof), Status> {
         refuse_other_sites(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
         let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
+        // A session would outlive the node's revocation, and be free of the limits of its certificate.
+        let shown = peer.and_then(|peer| peer.certificate.as_deref());
+        if shown.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
+            return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
+        }
         let proof = match (peer, bearer(parts)) {
             _ if parts.headers.contains_key("impersonate-user") => Proof::Impersonation,
             (Some(peer), _) => Proof::Certificate(peer.not_after_s),
