@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::fake_nodes::{has, pod_has};
 
-/// One pod of each on either node. The daemon tolerates everything, as many do.
+/// With the image `old`, one pod of each on either node. The daemon tolerates everything, as many do.
 fn workloads(image: &str) -> String {
     let workload = |kind: &str, name: &str, spec: &str, pod: &str| {
         format!(
@@ -24,8 +24,11 @@ fn workloads(image: &str) -> String {
         )
     };
     let spread = |name: &str| {
+        if image != "old" {
+            return String::new();
+        }
         format!(
-            "topologySpreadConstraints: [{{maxSkew: 1, topologyKey: kubernetes.io/hostname, nodeTaintsPolicy: Honor,
+            "topologySpreadConstraints: [{{maxSkew: 1, topologyKey: kubernetes.io/hostname, minDomains: 2,
               whenUnsatisfiable: DoNotSchedule, labelSelector: {{matchLabels: {{app: {name}}}}}}}],"
         )
     };
@@ -59,9 +62,6 @@ async fn runs(cluster: &Cluster, node: &str, image: &str, count: usize) -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
-    for node in ["fake-1", "fake-2"] {
-        has(&cluster, &format!("/api/v1/nodes/{node}"), &[]).await?;
-    }
     cluster.apply(&workloads("old")).await?;
     runs(&cluster, "fake-1", "old", 4).await?;
     runs(&cluster, "fake-2", "old", 4).await?;

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::site::{Site, ask};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
+const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
 
 const SHOP: &str = r#"
 {apiVersion: v1, kind: ConfigMap, metadata: {name: words}, data: {a: configured}}
@@ -114,6 +115,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     for pod in ["web", "friend", "stranger"] {
         site.ready(&format!("{PODS}/{pod}")).await?;
     }
+    site.until(STARTS, |list| list["items"][0].is_object()).await?;
 
     // An orderly stop saves the last routing at once, where a running agent takes a second or two.
     drop(master);
@@ -137,8 +139,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     site.until(&format!("{PODS}/reader"), restarts).await?;
     ensure!(tls::validity(&site.credential("edge").cert_pem)?.1 > returned.as_second());
     // The start without a master has arrived, between the two others.
-    let starts = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
-    site.until(starts, |list| {
+    site.until(STARTS, |list| {
         let counts =
             list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
         counts.sum::<u64>() >= 3

@@ -124,23 +124,30 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     }
     ensure!(code(&site.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
 
-    // NetworkPolicies need the labels of other pods, and get no more in any form.
-    let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
-    let metadata = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
-    for form in
-        ["application/json", "application/yaml", "application/vnd.kubernetes.protobuf", table, metadata]
-    {
-        for query in ["includeObject=Object", "pretty=true", "watch=true&timeoutSeconds=1"] {
-            let request = Request::get(format!("/api/v1/pods?{query}")).header("accept", form);
-            let seen = send(&proxy, request.body(Vec::new())?).await?.1;
-            ensure!(seen.contains("bank") && !seen.contains("hunter2"), "{form} {query}: {seen}");
-            if form != "application/json" {
-                break;
-            }
-        }
-    }
+    sees_only_labels_of_others(&proxy).await?;
     ensure!(ask(&admin, "PATCH", NODE, &grant).await?.0 == 200);
     until_code(&proxy, GATEWAY_SECRETS, 200).await
+}
+
+/// NetworkPolicies need the labels of other pods, and get no more in any form.
+async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
+    for (form, query) in [
+        ("application/json", "pretty=true"),
+        ("application/json", "watch=true&timeoutSeconds=1"),
+        ("application/yaml", ""),
+        ("application/vnd.kubernetes.protobuf", ""),
+        ("application/json;as=Table;v=v1;g=meta.k8s.io", "includeObject=Object"),
+        ("application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io", ""),
+    ] {
+        let seen = eventually("the other pod to be shown", || async {
+            let request = Request::get(format!("/api/v1/pods?{query}")).header("accept", form);
+            let seen = send(proxy, request.body(Vec::new())?).await?.1;
+            ensure!(seen.contains("bank"), "{form} {query}: {seen}");
+            Ok(seen)
+        });
+        ensure!(!seen.await?.contains("hunter2"), "{form} {query}");
+    }
+    Ok(())
 }
 
 /// Asks for a new certificate by the key of an old one; the answer's code.

@@ -165,7 +165,7 @@ impl Cluster {
             let is_named = arguments.nodes.is_empty() || arguments.nodes.contains(&name);
             let is_chosen = !arguments.masters_only && is_named && selected.contains(&name);
             let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let is_away = !conditions.any(|one| one.type_ == "Ready" && one.status == "True");
+            let is_away = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
             match report(&node.metadata) {
                 Some(report) => all.push(Machine { name, is_master: false, is_away, is_chosen, report }),
                 None => silent += usize::from(is_chosen),
