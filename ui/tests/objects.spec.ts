@@ -63,6 +63,9 @@ test("the editor completes, validates, shows a dry run and keeps what others cha
   await expect(page.getByText("1/1 ready")).toBeVisible();
   await page.getByRole("textbox", { name: "YAML" }).getByText("progressDeadlineSeconds").click();
   await page.keyboard.press("End");
+  // The text follows the object, and the cursor stays where it is.
+  await label("first");
+  await expect(page.getByText("team: first")).toBeVisible();
   await page.keyboard.type("\nminR");
   await page.getByRole("option", { name: /minReadySeconds/ }).click();
   await page.keyboard.insertText("x");

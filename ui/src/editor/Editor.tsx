@@ -6,9 +6,10 @@ import { yaml } from "@codemirror/lang-yaml";
 import { foldGutter, foldKeymap, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { forEachDiagnostic, lintKeymap } from "@codemirror/lint";
 import { searchKeymap } from "@codemirror/search";
-import { EditorState, type Extension, Transaction } from "@codemirror/state";
+import { type ChangeSpec, EditorState, type Extension, Transaction } from "@codemirror/state";
 import { EditorView, highlightActiveLine, highlightSpecialChars, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
+import { diffLines } from "diff";
 import { useEffect, useEffectEvent, useRef, useState } from "react";
 import { Status } from "../components";
 import { styleNonce } from "../csp";
@@ -105,17 +106,19 @@ function reveal(view: EditorView, field: string): void {
   view.focus();
 }
 
-/** Replaces only the part that differs, so that the cursor and the scroll position stay. */
+/** Replaces only the lines that differ, so that the cursor and the scroll position stay. */
 function replaceText(view: EditorView, text: string): void {
   const old = view.state.doc.toString();
   if (old === text) return;
-  const shorter = Math.min(old.length, text.length);
+  const changes: ChangeSpec[] = [];
   let from = 0;
-  while (from < shorter && old[from] === text[from]) from += 1;
-  let tail = 0;
-  while (tail < shorter - from && old.at(-tail - 1) === text.at(-tail - 1)) tail += 1;
+  for (const { added, removed, value } of diffLines(old, text)) {
+    if (added) changes.push({ from, insert: value });
+    if (removed) changes.push({ from, to: from + value.length });
+    if (!added) from += value.length;
+  }
   view.dispatch({
-    changes: { from, to: old.length - tail, insert: text.slice(from, text.length - tail) },
+    changes,
     annotations: [Transaction.remote.of(true), Transaction.addToHistory.of(false)],
   });
 }
