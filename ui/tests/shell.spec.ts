@@ -93,6 +93,7 @@ test("on a phone the navigation is a drawer, and no page is wider than the scree
   const node = page.getByRole("link", { name: "node-1" });
   await expect(node).toBeVisible();
   expect(await overflow()).toBeLessThanOrEqual(0);
+  await expect(page.getByRole("cell", { name: "Ready", exact: true })).toBeInViewport();
   await node.click();
   await expect(page.getByRole("button", { name: "Drain" })).toBeVisible();
   expect(await overflow()).toBeLessThanOrEqual(0);

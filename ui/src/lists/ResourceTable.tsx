@@ -7,6 +7,7 @@ import { Link } from "wouter";
 import { objectRoute, type Resource } from "../api/resources";
 import type { Row } from "../api/types";
 import { Age, Status } from "../components";
+import { Store, useStore } from "../store";
 import { moment, type Order, pluralTitle, type ShownColumn, sorter, stateTone } from "./columns";
 
 /** As in `lists.css`. */
@@ -16,6 +17,10 @@ const SAMPLED_ROWS = 300;
 /** Longer texts are cut to this width before the table scrolls sideways. */
 const SQUEEZED_PX = 280;
 
+const narrowQuery = matchMedia("(width < 760px)");
+const narrow = new Store(narrowQuery.matches);
+narrowQuery.addEventListener("change", ({ matches }) => narrow.set(matches));
+
 interface ResourceTableProps {
   resource: Resource;
   columns: ShownColumn[];
@@ -23,7 +28,9 @@ interface ResourceTableProps {
 }
 
 /** A table that scrolls within its parent. The arrow keys, Page Up, Page Down, Home and End move between rows. */
-export function ResourceTable({ resource, columns, rows }: ResourceTableProps) {
+export function ResourceTable({ resource, columns: served, rows }: ResourceTableProps) {
+  const isNarrow = useStore(narrow);
+  const columns = useMemo(() => (isNarrow ? statusSecond(served) : served), [served, isNarrow]);
   const [order, setOrder] = useState<Order>({ column: "", descending: false });
   const sortedBy = columns.find(({ name }) => name === order.column) ?? columns[0];
   const sort = useMemo(() => sortedBy && sorter(sortedBy, order.descending), [sortedBy, order.descending]);
@@ -127,6 +134,12 @@ const TableRow = memo(
     );
   },
 );
+
+/** A phone has room for two columns. */
+function statusSecond(columns: ShownColumn[]): ShownColumn[] {
+  const status = columns.filter(({ name }) => name === "Status");
+  return columns.filter((column) => !status.includes(column)).toSpliced(1, 0, ...status);
+}
 
 /** The width of each column, in pixels. It only grows, so that columns stay put while rows come and go. */
 function useWidths(columns: ShownColumn[], rows: readonly Row[]): number[] {

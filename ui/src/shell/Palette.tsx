@@ -49,6 +49,7 @@ export function Palette({ onClose }: { onClose: () => void }) {
     ...THEME_COMMANDS,
     { label: "Sign out", icon: LogOut, run: signOut },
     ...useNamespaceCommands(),
+    ...useObjectCommands(),
     ...kinds.map((resource) => ({
       label: pluralTitle(resource),
       detail: resource.group,
@@ -56,7 +57,6 @@ export function Palette({ onClose }: { onClose: () => void }) {
       aliases: resource.shortNames,
       run: () => navigate(listRoute(resource)),
     })),
-    ...useObjectCommands(),
   ];
   const shown = rank(commands, query, SHOWN_MAX);
   return <Picker label="Search or run a command" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
