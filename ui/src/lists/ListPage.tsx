@@ -74,19 +74,26 @@ function List({ resource }: { resource: DiscoveredResource }) {
       )}
       {rows.length === 0 && table.loading && <Loading />}
       {rows.length === 0 && !table.loading && !table.error && (
-        <div className="card">
-          {table.items.length > 0 ? (
-            <Empty icon={SearchX} title="Nothing matches the filter." />
-          ) : (
-            <Empty
-              icon={iconOf(listRoute(resource))}
-              title={`No ${title} in ${namespace === "" ? "any namespace" : where}`}
-            >
-              They appear here as soon as they are made.
-            </Empty>
-          )}
-        </div>
+        <NoRows
+          resource={resource}
+          isFiltered={table.items.length > 0}
+          where={namespace === "" ? "any namespace" : where}
+        />
       )}
     </Page>
+  );
+}
+
+function NoRows({ resource, isFiltered, where }: { resource: DiscoveredResource; isFiltered: boolean; where: string }) {
+  return (
+    <div className="card">
+      {isFiltered ? (
+        <Empty icon={SearchX} title="Nothing matches the filter." />
+      ) : (
+        <Empty icon={iconOf(listRoute(resource))} title={`No ${pluralTitle(resource)} in ${where}`}>
+          They appear here as soon as they are made.
+        </Empty>
+      )}
+    </div>
   );
 }
