@@ -37,6 +37,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const STANDING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The file with the public half of the token that the node has joined by.
 const TOKEN_ID: &str = "token-id";
+/// The pause before a request is watched again.
+const WAIT_RETRY: Duration = Duration::from_secs(1);
 /// How long a request waits to be approved and signed.
 const SIGNED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -322,14 +324,24 @@ async fn certificate(
         let is_refused = |kind: &str| matches!(kind, "Denied" | "Failed");
         status.certificate.is_some() || status.conditions.iter().flatten().any(|one| is_refused(&one.type_))
     };
-    let answered = tokio::time::timeout(SIGNED_WITHIN, await_condition(requests, &name, is_answered)).await;
+    let waiting = async {
+        loop {
+            match await_condition(requests.clone(), &name, is_answered).await {
+                Ok(request) => return request,
+                // The request stands, and may be signed already: a bad link must not lose it.
+                Err(error) => tracing::warn!(%error, "waiting for request {name} again"),
+            }
+            tokio::time::sleep(WAIT_RETRY).await;
+        }
+    };
+    let answered = tokio::time::timeout(SIGNED_WITHIN, waiting).await;
     let Ok(answered) = answered else {
         bail!(
             "request {name} is not approved. If a Node of this name is left from before, delete it; or let \
              somebody run `kubectl certificate approve {name}`, and start the agent again"
         )
     };
-    let status = answered?.and_then(|request| request.status).context("the request was deleted")?;
+    let status = answered.and_then(|request| request.status).context("the request was deleted")?;
     let why = status.conditions.iter().flatten().filter_map(|one| one.message.clone()).next_back();
     let Some(certificate) = status.certificate else {
         bail!("request {name} was refused: {}", why.unwrap_or_default())

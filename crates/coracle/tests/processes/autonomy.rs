@@ -14,9 +14,9 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
 
 const SHOP: &str = r#"
-{apiVersion: v1, kind: ConfigMap, metadata: {name: words}, data: {a: configured}}
+{apiVersion: v1, kind: ConfigMap, metadata: {name: words}, data: {a: of-the-map}}
 ---
-{apiVersion: v1, kind: Secret, metadata: {name: words}, stringData: {a: secret}}
+{apiVersion: v1, kind: Secret, metadata: {name: words}, stringData: {a: of-the-secret}}
 ---
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}
 ---
@@ -47,15 +47,14 @@ spec:
   volumes: [{name: map, configMap: {name: words}}, {name: secret, secret: {secretName: words}}]
   containers:
   - name: c
-    image: coracle.local/samples/toolbox
+    image: coracle.local/samples/cli
     volumeMounts: [{name: map, mountPath: /map}, {name: secret, mountPath: /secret}]
-    command:
-    - sh
-    - -c
-    - |
-      test -s /var/run/secrets/kubernetes.io/serviceaccount/token &&
-        echo "has `cat /map/a` `cat /secret/a` $KUBERNETES_SERVICE_HOST"
-      sleep 3600
+    args:
+    - cat:/var/run/secrets/kubernetes.io/serviceaccount/token
+    - cat:/map/a
+    - cat:/secret/a
+    - env
+    - sleep:3600000
 "#;
 
 /// What the pod at a host port of the device gets from the Service `web`, by its name.
@@ -67,13 +66,20 @@ async fn fetched(site: &Site, port: u16) -> Result<String> {
     Ok(answer)
 }
 
+/// Whether the reader has printed a token, its two files and the address of a Service.
+fn has_everything(log: &str) -> bool {
+    ["eyJ", "of-the-map", "of-the-secret", "KUBERNETES_SERVICE_HOST=10.0.0.1"]
+        .iter()
+        .all(|text| log.contains(text))
+}
+
 /// Waits until the shop works, in the run of its containers with this number.
 async fn works(site: &Site, reader: &Value, run: u32) -> Result<()> {
     let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
     let log = site.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
     eventually("the shop to work", || async {
         let said = fs::read_to_string(&log)?;
-        ensure!(said.contains("has configured secret 10.0.0.1"), "{said}");
+        ensure!(has_everything(&said), "{said}");
         let friend = fetched(site, 18081).await?;
         ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
         let stranger = fetched(site, 18082).await?;
@@ -149,7 +155,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     let admin = site.admin().await;
     eventually("the log of the run without a master", || async {
         let (_, log) = ask(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
-        ensure!(log.contains("has configured secret"), "{log}");
+        ensure!(has_everything(&log), "{log}");
         Ok(())
     })
     .await
