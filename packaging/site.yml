@@ -39,6 +39,7 @@ nav:
       - The console: console.md
       - With curl alone: rest.md
       - Scale to zero: scale-to-zero.md
+      - What is on a device: edge-devices.md
   - Traffic:
       - Gateway: gateway.md
       - Gateway API: gateway-api.md

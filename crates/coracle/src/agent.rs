@@ -91,11 +91,18 @@ impl Agent {
         images: Puller,
         clock: Clock,
     ) -> Result<Self> {
+        let mut names = std::collections::HashSet::new();
+        if let Some(twice) = config.settings.devices.iter().find(|device| !names.insert(&device.name)) {
+            anyhow::bail!("--device names {} twice: each device needs a name of its own", twice.name);
+        }
         crate::datadir::make_private(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
 
         let (socket, own) = match &config.runtime_endpoint {
+            Some(_) if !config.settings.exposed_host_ports.is_empty() => {
+                anyhow::bail!("--expose-host-ports is for the runtime, which has the pods' network")
+            }
             Some(endpoint) => (endpoint.clone(), None),
             None => {
                 let runtime = RuntimeConfig {
@@ -103,6 +110,7 @@ impl Agent {
                     node_ip: config.node_ip,
                     dir: &config.dir,
                     shares_host: config.settings.allow_host_network,
+                    exposed_host_ports: &config.settings.exposed_host_ports,
                     allow_privileged: config.settings.allow_host_path,
                     joined: Some(Joined {
                         identity: &config.identity,
@@ -209,6 +217,8 @@ pub(crate) struct RuntimeConfig<'a> {
     pub(crate) dir: &'a Path,
     /// Whether pods may listen and connect as this machine does.
     pub(crate) shares_host: bool,
+    /// Ports of this machine's loopback that pods may reach.
+    pub(crate) exposed_host_ports: &'a [u16],
     /// Whether containers may be privileged, as those often say which mount directories of the host.
     pub(crate) allow_privileged: bool,
     /// Without it pods do not reach those of other nodes, and there are no images of the cluster's registry.
@@ -252,6 +262,7 @@ impl RuntimeConfig<'_> {
             tunnel: self.joined.map(tunnel).transpose()?,
             egress: Egress::Allow,
             shares_host: self.shares_host,
+            exposed_host_ports: self.exposed_host_ports.to_vec(),
             ..coracle_network::Config::new(self.node_name, self.node_ip)
         })
         .with_context(|| format!("the network of node {} cannot start", self.node_name))?;

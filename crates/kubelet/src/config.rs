@@ -17,6 +17,7 @@ use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};
 
+use crate::devices::Device;
 use crate::fake_spec::NodeGroup;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
@@ -83,6 +84,10 @@ pub struct Settings {
     pub allow_host_network: bool,
     /// Whether the node is expected to lose its link; see `coracle_plan::autonomy`.
     pub autonomous: bool,
+    /// Character devices that pods may request.
+    pub devices: Vec<Device>,
+    /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
+    pub exposed_host_ports: Vec<u16>,
     /// When images are removed.
     pub image_gc: image_gc::Policy,
     /// When containers' logs are rotated.

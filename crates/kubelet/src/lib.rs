@@ -42,6 +42,7 @@ mod checkpoint;
 mod config;
 mod convert;
 mod cri;
+mod devices;
 mod disk;
 mod error;
 mod events;
@@ -78,6 +79,7 @@ mod timers;
 mod volumes;
 
 pub use config::{Config, FakeNode, InvalidReservation, Reserved, Settings};
+pub use devices::{Device, InvalidDevice};
 pub use error::Error;
 pub use fake::{FAKE_NODES_MAX, FakeNodes};
 pub use fake_spec::{FakeSpec, InvalidSpec, NodeGroup};

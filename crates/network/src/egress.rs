@@ -1,12 +1,17 @@
 //! Which addresses outside of the cluster a guest may reach over the host's network.
 //! Whatever the setting says, the host's own loopback and link-local addresses are never
-//! among them: what listens there trusts its neighbours.
+//! among them: what listens there trusts its neighbours. Ports that the node's owner lists are at [`HOST_ADDRESS`].
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 
 use crate::error::Error;
+
+/// The name by which pods reach ports of their host's loopback.
+pub(crate) const HOST_NAME: &str = "host.coracle.internal";
+/// Its address: link-local, so that it means each node's own host and never leaves the node.
+pub(crate) const HOST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 2));
 
 /// The policy for addresses in no cluster range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

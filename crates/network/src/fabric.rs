@@ -63,6 +63,8 @@ pub struct Config {
     pub egress: Egress,
     /// Whether pods may share the host's network.
     pub shares_host: bool,
+    /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
+    pub exposed_host_ports: Vec<u16>,
     /// Addresses that belong to the cluster: never looked for outside, routed or not.
     pub cluster_ranges: Vec<IpNet>,
     /// Whom pods' queries for names outside of the cluster go to. Empty: to the name servers in the node's
@@ -121,6 +123,7 @@ impl Config {
             tunnel: None,
             egress: Egress::default(),
             shares_host: false,
+            exposed_host_ports: Vec::new(),
             // Services, masters, pods.
             cluster_ranges: vec![range(0, 0, 16), range(127, 255, 24), range(128, 0, 9)],
             name_servers: Vec::new(),

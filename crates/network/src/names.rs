@@ -183,6 +183,10 @@ impl Names {
     }
 
     fn entry(&self, name: &str) -> Entry<'_> {
+        if name == crate::egress::HOST_NAME {
+            let host = Host { address: crate::egress::HOST_ADDRESS, port: 0, endpoint: None };
+            return Entry::Answer(Answer::Hosts(vec![host]));
+        }
         if self.domain.is_empty() {
             return Entry::Answer(Answer::Outside);
         }

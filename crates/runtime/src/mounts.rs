@@ -24,7 +24,7 @@ use coracle_cri::runtime::v1::{ContainerConfig, Mount};
 use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, VOLUME_GROUPS};
 use serde::Deserialize;
 
-use crate::files::{self, MountPoint, Volumes, What};
+use crate::files::{self, HostDevice, MountPoint, Volumes, What};
 use crate::record::second_name;
 use crate::spec::SpecError;
 
@@ -68,7 +68,7 @@ impl Sources<'_> {
             let group = groups.get(&mount.container_path).copied();
             self.mount_point(mount, may_be_replaced.then_some(number), &in_memory, group)
         });
-        points.collect()
+        points.chain(config.devices.iter().map(device)).collect()
     }
 
     /// A file gets a second name by its number, if it has one.
@@ -118,6 +118,13 @@ impl Sources<'_> {
             }
         }
     }
+}
+
+fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecError> {
+    let (is_readable, is_writable) = (device.permissions.contains('r'), device.permissions.contains('w'));
+    let what =
+        What::HostDevice(HostDevice { path: device.host_path.clone().into(), is_readable, is_writable });
+    Ok(MountPoint { at: mount_path(&device.container_path)?, what, writable: is_writable, group: None })
 }
 
 /// Bytes that a container may write outside of its volumes.

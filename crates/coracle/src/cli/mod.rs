@@ -9,6 +9,7 @@ mod diagnosis;
 mod envtest;
 mod gateway;
 mod image;
+mod install;
 mod nodes;
 mod parts;
 mod run;
@@ -19,6 +20,7 @@ mod store;
 mod token;
 mod up;
 mod upgrade;
+mod volume;
 
 use std::path::PathBuf;
 
@@ -34,6 +36,7 @@ pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use envtest::{EnvtestArgs, EnvtestCommand};
 pub use gateway::{GatewayAlone, GatewayArgs};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
+pub use install::{AgentAction, AgentCommand, InstallArgs};
 pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
 pub use parts::{ControllerManagerAlone, ProxyAlone, Remote, RuntimeAlone};
 pub use run::{DryRun, Issuer, Output, RunArgs};
@@ -44,6 +47,7 @@ pub use store::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, S
 pub use token::{TokenArgs, TokenCommand};
 pub use up::{NodeIp, ReadyOutput, Up};
 pub use upgrade::UpgradeArgs;
+pub use volume::{VolumeArgs, VolumeCommand};
 
 /// A Kubernetes cluster in one unprivileged binary; its containers are WebAssembly sandboxes.
 #[derive(Debug, Parser)]
@@ -73,7 +77,7 @@ pub enum Command {
     /// Run a master: store, API server, controllers and scheduler.
     Server(Server),
     /// Run a worker: kubelet, runtime, proxy and gateway.
-    Agent(Agent),
+    Agent(AgentCommand),
     /// Run the store alone, with etcd's API; or its snapshots and members.
     Store(StoreArgs),
     /// Run the API server with its store, without controllers and scheduler.
@@ -102,6 +106,9 @@ pub enum Command {
     Secrets(SecretsArgs),
     /// Work with the images of a node.
     Image(ImageArgs),
+    /// Save a local-path volume to a file, or restore it.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Control an ephemeral cluster.
     #[command(flatten)]
     Control(ControlCommand),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use coracle_api::quantity::Quantity;
-use coracle_kubelet::{Reserved, Settings};
+use coracle_kubelet::{Device, Reserved, Settings};
 use coracle_plan::kubelet::eviction::{self, Threshold, Thresholds};
 use coracle_plan::kubelet::{image_gc, log_rotation};
 
@@ -23,7 +23,7 @@ pub struct Agent {
     #[arg(long, value_name = "URL")]
     pub server: Vec<String>,
     /// Token for joining.
-    #[arg(long)]
+    #[arg(long, env = "CORACLE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// A node's kubeconfig (`coracle kubeconfig --node NAME`), instead of --server and --token.
     #[arg(long)]
@@ -94,6 +94,13 @@ pub struct NodeArgs {
     /// its own pods first. Sets the label coracle.dev/autonomous=true.
     #[arg(long)]
     pub autonomous: bool,
+    /// TCP ports of this machine's 127.0.0.1 that pods reach at host.coracle.internal.
+    #[arg(long, value_name = "PORT,PORT…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub expose_host_ports: Vec<u16>,
+    /// Offer a character device as the resource devices.coracle.dev/NAME, which containers find at /dev/NAME; may be
+    /// given several times.
+    #[arg(long = "device", value_name = "NAME=PATH[,readonly][,shares=N]")]
+    pub devices: Vec<Device>,
     /// Run the pods that the files of this directory describe, whatever the API server says.
     #[arg(long, value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
@@ -146,6 +153,8 @@ impl NodeArgs {
             allow_host_path: self.allow_host_path,
             allow_host_network: self.allow_host_network,
             autonomous: self.autonomous,
+            devices: self.devices.clone(),
+            exposed_host_ports: self.expose_host_ports.clone(),
             image_gc: self.image_gc.policy(),
             log_rotation: log_rotation::Policy {
                 max_bytes: self.container_log_max_size,

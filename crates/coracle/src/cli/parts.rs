@@ -73,4 +73,7 @@ pub struct RuntimeAlone {
     /// Let pods listen and connect as this machine does (hostNetwork).
     #[arg(long)]
     pub allow_host_network: bool,
+    /// TCP ports of this machine's 127.0.0.1 that pods reach at host.coracle.internal.
+    #[arg(long, value_name = "PORT,PORT…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub expose_host_ports: Vec<u16>,
 }

@@ -7,6 +7,7 @@ mod doctor;
 pub mod drop_in;
 mod envtest;
 mod image;
+mod install;
 mod nodes;
 mod parts;
 mod run;
@@ -18,6 +19,7 @@ mod token;
 mod ui;
 mod up;
 mod upgrade;
+mod volume;
 
 use std::future::Future;
 use std::path::Path;
@@ -27,7 +29,7 @@ use clap::CommandFactory as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{Cli, Command};
+use crate::cli::{AgentAction, AgentCommand, Cli, Command};
 use crate::footprint;
 use crate::upgrade::Launch;
 use crate::upgrade::state::Program;
@@ -50,7 +52,10 @@ pub fn run(command: Command) -> Result<()> {
         Command::Apiserver(arguments) => {
             launched(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
         }
-        Command::Agent(arguments) => {
+        Command::Agent(AgentCommand { action: Some(AgentAction::Install(arguments)), .. }) => {
+            install::run(&arguments)
+        }
+        Command::Agent(AgentCommand { agent: arguments, .. }) => {
             launched(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
         }
         Command::Kubelet(arguments) => block_on(nodes::kubelet(arguments)),
@@ -66,6 +71,7 @@ pub fn run(command: Command) -> Result<()> {
         Command::Image(arguments) => block_on(image::run(arguments)),
         Command::Store(arguments) => block_on(store::run(arguments)),
         Command::Token(arguments) => block_on(token::run(arguments)),
+        Command::Volume(command) => block_on(volume::run(command)),
         Command::Control(command) => block_on(controls::run(command)),
         Command::Doctor(arguments) => block_on(doctor::run(arguments)),
         Command::Debug(command) => block_on(debug::run(command)),

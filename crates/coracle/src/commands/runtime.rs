@@ -49,6 +49,7 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         node_ip: arguments.node_ip,
         dir: &node_dir,
         shares_host: arguments.allow_host_network,
+        exposed_host_ports: &arguments.expose_host_ports,
         allow_privileged: arguments.allow_host_path,
         joined: joined.as_ref().map(|(membership, identity)| Joined {
             identity,

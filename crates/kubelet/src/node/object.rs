@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::capacity::{Capacity, arch, system_info};
 use crate::config::Config;
+use crate::devices;
 use crate::volumes::local_path_dir;
 
 /// Images listed in the Node, the largest first; scheduling profits from no more.
@@ -163,7 +164,8 @@ pub(super) fn status(
     let version =
         version.or_else(|| known_version.map(|i| i.container_runtime_version.clone())).unwrap_or_default();
     let stated = config.fake.iter().flat_map(|fake| &fake.group.capacity);
-    let with_extended = |mut resources: BTreeMap<_, _>| {
+    let with_extended = |mut resources: BTreeMap<_, _>, devices: BTreeMap<_, _>| {
+        resources.extend(devices);
         resources.extend(
             stated.clone().filter(|(name, _)| is_extended(name)).map(|(a, b)| (a.clone(), b.clone())),
         );
@@ -174,8 +176,11 @@ pub(super) fn status(
             address("InternalIP", config.node_ip.to_string()),
             address("Hostname", config.node_name.clone()),
         ]),
-        capacity: with_extended(capacity.resources()),
-        allocatable: with_extended(capacity.allocatable(&config.settings).resources()),
+        capacity: with_extended(capacity.resources(), devices::capacity(&config.settings.devices)),
+        allocatable: with_extended(
+            capacity.allocatable(&config.settings).resources(),
+            devices::allocatable(&config.settings.devices),
+        ),
         conditions: Some(conditions(health, pressures, known, &now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(api_address.port()) }),
@@ -190,7 +195,10 @@ pub(super) fn status(
 /// tell by its capacity.
 pub(super) fn offer_extended(status: &mut NodeStatus, stored: Option<&NodeStatus>) {
     let told = stored.and_then(|stored| stored.capacity.as_ref());
-    let extended = told.into_iter().flatten().filter(|(name, _)| is_extended(name));
+    let extended = told
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| is_extended(name) && !name.starts_with(devices::PREFIX));
     let allocatable = status.allocatable.get_or_insert_default();
     allocatable.extend(extended.map(|(name, amount)| (name.clone(), amount.clone())));
 }
@@ -226,6 +234,12 @@ pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> 
     for (name, _) in before.filter(|(name, _)| is_extended(name)) {
         if let Some(allocatable) = status["allocatable"].as_object_mut() {
             allocatable.entry(name.clone()).or_insert(Value::Null);
+        }
+    }
+    let before = stored.and_then(|stored| stored.capacity.as_ref()).into_iter().flatten();
+    for (name, _) in before.filter(|(name, _)| name.starts_with(devices::PREFIX)) {
+        if let Some(capacity) = status["capacity"].as_object_mut() {
+            capacity.entry(name.clone()).or_insert(Value::Null);
         }
     }
     // Merging addresses by type keeps an address that the node had before only if its type

@@ -90,6 +90,7 @@ pub(super) async fn create(
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
+    config.devices = crate::devices::of_container(&workers.config.settings.devices, container);
     default_user(workers, &mut config).await.map_err(config_error)?;
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);

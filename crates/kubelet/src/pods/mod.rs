@@ -187,7 +187,8 @@ impl Pods {
                 None
             };
             let misfit = || admission::misfit(pod, &ports, ledger.ports_of_others(&id.uid), &facts);
-            no_room.or_else(misfit).or_else(|| admission::forbidden(spec?))
+            let no_device = || crate::devices::refusal(&self.config.settings.devices, asks, &others);
+            no_room.or_else(no_device).or_else(misfit).or_else(|| admission::forbidden(spec?))
         });
         ledger.set(&id.uid, requests);
         ledger.hold(&id.uid, ports);

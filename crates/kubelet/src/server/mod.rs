@@ -9,6 +9,7 @@ mod log_files;
 mod modules;
 mod numbers;
 mod streams;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -151,6 +152,7 @@ fn router(host: Arc<Host>) -> Router {
         .route("/metrics/probes", get(numbers::probes))
         .route("/stats/summary", get(numbers::summary))
         .route("/modules/{namespace}/{pod}", get(modules::serve))
+        .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
         .route("/configz", get(numbers::configz))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/logs", get(log_files::serve))

@@ -6,6 +6,7 @@
 //! Nothing that a pod says leads out of its own directory: names of volumes are checked,
 //! and `subPath` is followed component by component, refusing links that leave the volume.
 
+pub(crate) mod archive;
 mod atomic;
 mod claimed;
 mod env_files;

@@ -279,6 +279,18 @@ impl Fabric {
         if let Some(host) = routes.host_route(&to) {
             return self.connect_host(host, to).await;
         }
+        if to.ip() == crate::egress::HOST_ADDRESS {
+            // Only for pods: an Ingress to an ExternalName must not open the port to the world.
+            if !matches!(speaker, Speaker::Pod(_))
+                || !self.inner.config.exposed_host_ports.contains(&to.port())
+            {
+                return Err(Error::AccessDenied {
+                    to,
+                    why: "the node does not list this port in --expose-host-ports",
+                });
+            }
+            return self.connect_host((Ipv4Addr::LOCALHOST, to.port()).into(), to).await;
+        }
         let missing = || Error::Unreachable { to, why: "no pod has this address".to_owned() };
         if self.own_range_has(to.ip()) {
             return Err(missing());

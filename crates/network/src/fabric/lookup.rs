@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Fabric;
-use crate::egress::out_of_bounds;
+use crate::egress::{HOST_ADDRESS, HOST_NAME, out_of_bounds};
 use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
@@ -44,6 +44,10 @@ impl Fabric {
         let aliased: Vec<IpAddr> = named.map(|(_, address)| *address).collect();
         if !aliased.is_empty() {
             return Ok(aliased);
+        }
+        // Before the search domains, for which a node without a link would wait.
+        if bare.eq_ignore_ascii_case(HOST_NAME) {
+            return Ok(vec![HOST_ADDRESS]);
         }
         let routes = self.routes();
         let candidates = match &pod.spec.resolver {

@@ -43,6 +43,17 @@ pub fn refusal(
     })
 }
 
+/// Why a pod cannot have `asks` shares of a device, of which the node has `has` and others have `used`.
+#[must_use]
+pub fn device_refusal(resource: &str, asks: i64, used: i64, has: i64) -> Option<Eviction> {
+    let why = || {
+        format!(
+            "Node didn't have enough resource: {resource}, requested: {asks}, used: {used}, capacity: {has}"
+        )
+    };
+    (asks > 0 && asks.saturating_add(used) > has).then(|| rejection("UnexpectedAdmissionError", &why()))
+}
+
 /// Why a pod may not run on any node that lets pods change only what is their own: it asks for a kernel
 /// setting of the machine.
 #[must_use]

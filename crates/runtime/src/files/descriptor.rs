@@ -166,9 +166,10 @@ impl HostDescriptor for Files<'_> {
     ) -> FsResult<(Vec<u8>, bool)> {
         let file = self.readable(&fd)?;
         let size = usize::try_from(length).unwrap_or(usize::MAX);
-        let bytes = match stream::read_now(&file, offset, size) {
-            Some(bytes) => bytes,
-            None => blocking(move || stream::read(&file, offset, size)).await?,
+        let bytes = match (file.host_device(), stream::read_now(&file, offset, size)) {
+            (Some(device), _) => device.read(size.min(stream::CHUNK_BYTES)).await?,
+            (None, Some(bytes)) => bytes,
+            (None, None) => blocking(move || stream::read(&file, offset, size)).await?,
         };
         let ended = bytes.is_empty() && length > 0;
         Ok((bytes.into(), ended))
@@ -187,6 +188,9 @@ impl HostDescriptor for Files<'_> {
             let mut stream = self.table.delete(stream)?;
             let written = stream.blocking_write_and_flush(bytes.into()).await;
             return written.map(|()| length).map_err(|_| ErrorCode::Io.into());
+        }
+        if let Some(device) = file.host_device() {
+            return Ok(device.write(bytes.into()).await.map(|()| length)?);
         }
         match file.write_now(&bytes, Some(offset)) {
             Some(written) => written?,

@@ -21,6 +21,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorT
 
 use super::device::Device;
 use super::generated::Generated;
+use super::host_device::HostDevice;
 use super::node::{FileNode, Identity, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::tree::MODE_BITS;
@@ -49,6 +50,7 @@ pub(super) enum Source {
     /// A file in memory.
     Text(Arc<tree::File>),
     Device(Device),
+    HostDevice(Arc<HostDevice>),
     /// What the runtime tells by files.
     Generated(Generated),
     /// A directory of a volume in memory, or of an image, whose files stay while it is held.
@@ -74,7 +76,7 @@ impl Mount {
     pub(super) fn kind(&self) -> DescriptorType {
         match self.source {
             Source::File(_) | Source::Text(_) | Source::Opened(_, Some(_)) => DescriptorType::RegularFile,
-            Source::Device(_) => DescriptorType::CharacterDevice,
+            Source::Device(_) | Source::HostDevice(_) => DescriptorType::CharacterDevice,
             _ => DescriptorType::Directory,
         }
     }
@@ -108,6 +110,7 @@ impl Mount {
             }
             Source::Text(file) => Ok(FileNode::File(node::File::Tree(Arc::clone(file), self.writable))),
             Source::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
+            Source::HostDevice(device) => Ok(FileNode::File(node::File::HostDevice(Arc::clone(device)))),
             Source::Generated(generated) => {
                 Ok(FileNode::Directory(node::Directory::Tree(generated.directory()?, false)))
             }

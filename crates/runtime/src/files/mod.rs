@@ -23,6 +23,7 @@ mod descriptor;
 mod device;
 mod generated;
 mod host;
+mod host_device;
 mod node;
 mod operations;
 mod path;
@@ -54,6 +55,7 @@ pub(crate) use device::Standard;
 use generated::Generated;
 pub(crate) use host::stat_without_links;
 use host::{Mount, Source};
+pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, Open, Result as FileResult};
 pub(crate) use operations::{Names, Opened, hash};
@@ -135,6 +137,7 @@ pub(crate) enum What {
     /// A file that is nowhere else, with this content.
     Text(String),
     Device(Device),
+    HostDevice(HostDevice),
     Generated(Generated),
     /// A directory of an image.
     Image(coracle_images::Root, String),
@@ -319,6 +322,7 @@ fn mount(root: &Directory, at: &str, what: What, writable: bool, group: Option<u
             Source::Text(file)
         }
         What::Device(device) => Source::Device(device),
+        What::HostDevice(device) => Source::HostDevice(Arc::new(device)),
         What::Generated(directory) => Source::Generated(directory),
         What::Image(image, path) => {
             let top = Permissions::of_root(0o755);

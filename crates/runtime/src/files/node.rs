@@ -12,6 +12,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorT
 
 use super::device::{Device, Standard};
 use super::host::{self, Mount};
+use super::host_device::{HostDevice, OpenDevice, device_stat};
 use super::permissions::{Credentials, Permissions};
 use super::tree::{self, Entry};
 
@@ -66,6 +67,7 @@ pub(super) enum File {
     Tree(Arc<tree::File>, bool),
     Host(Box<host::File>),
     Device(Device),
+    HostDevice(Arc<HostDevice>),
 }
 
 /// What is one thing under several names has one identity: a file system and a number in it.
@@ -81,6 +83,7 @@ impl FileNode {
             Self::File(File::Tree(file, _)) => file.stat(),
             Self::File(File::Host(file)) => Ok(file.stat()),
             Self::File(File::Device(device)) => Ok(device.stat()),
+            Self::File(File::HostDevice(_)) => Ok(device_stat()),
             Self::Link(link) => Ok(*link.stat.lock()),
         }
     }
@@ -91,6 +94,7 @@ impl FileNode {
             Self::File(File::Tree(file, _)) => Ok(file.identity()),
             Self::File(File::Host(file)) => Ok(file.identity()),
             Self::File(File::Device(device)) => Ok(device.identity()),
+            Self::File(File::HostDevice(device)) => device.identity(),
             Self::Link(link) => Ok(link.identity),
         }
     }
@@ -110,7 +114,7 @@ impl FileNode {
             Self::Directory(Directory::Host(directory)) => directory.set_mode(mode),
             Self::File(File::Tree(file, _)) => file.set_mode(mode),
             Self::File(File::Host(file)) => file.set_mode(mode),
-            Self::File(File::Device(_)) | Self::Link(_) => Err(ErrorCode::NotPermitted),
+            Self::File(File::Device(_) | File::HostDevice(_)) | Self::Link(_) => Err(ErrorCode::NotPermitted),
         }
     }
 
@@ -125,6 +129,8 @@ impl FileNode {
     pub(super) fn set_times(&self, times: NewTimes) -> Result<()> {
         match self {
             Self::Directory(directory) => directory.set_times(times),
+            // Opening one may have effects.
+            Self::File(File::HostDevice(_)) => Ok(()),
             Self::File(file) => file.open(true, false)?.set_times(times),
             // Its parent does that.
             Self::Link(_) => Err(ErrorCode::Unsupported),
@@ -274,7 +280,7 @@ impl File {
         match self {
             Self::Tree(file, _) => file.permissions(),
             Self::Host(file) => Ok(file.permissions(who)),
-            Self::Device(_) => Ok(Permissions::of_root(0o666)),
+            Self::Device(_) | Self::HostDevice(_) => Ok(Permissions::of_root(0o666)),
         }
     }
 
@@ -283,6 +289,7 @@ impl File {
             Self::Tree(_, writable) => *writable,
             Self::Host(file) => file.is_writable(),
             Self::Device(_) => true,
+            Self::HostDevice(device) => device.is_writable,
         }
     }
 
@@ -291,6 +298,7 @@ impl File {
             Self::Tree(file, _) => file.open(write, truncate).map(|open| Open::Tree(Arc::new(open))),
             Self::Host(file) => file.open(write, truncate).map(|open| Open::Host(Arc::new(open))),
             Self::Device(device) => Ok(Open::Device(*device)),
+            Self::HostDevice(device) => device.open(write).map(Open::HostDevice),
         }
     }
 }
@@ -301,13 +309,15 @@ pub(crate) enum Open {
     Tree(Arc<tree::Open>),
     Host(Arc<fs::File>),
     Device(Device),
+    /// Read and written only by its own methods, which wait without a thread.
+    HostDevice(OpenDevice),
 }
 
 impl Open {
     pub(crate) fn kind(&self) -> DescriptorType {
         match self {
             Self::Tree(_) | Self::Host(_) => DescriptorType::RegularFile,
-            Self::Device(_) => DescriptorType::CharacterDevice,
+            Self::Device(_) | Self::HostDevice(_) => DescriptorType::CharacterDevice,
         }
     }
 
@@ -316,12 +326,18 @@ impl Open {
         if let Self::Device(Device::Standard(stream)) = self { Some(*stream) } else { None }
     }
 
+    /// The device of the host that it is, if any.
+    pub(crate) fn host_device(&self) -> Option<OpenDevice> {
+        if let Self::HostDevice(device) = self { Some(device.clone()) } else { None }
+    }
+
     /// As many bytes as there are at once; none at the end.
     pub(crate) fn read(&self, buffer: &mut [u8], at: u64) -> Result<usize> {
         match self {
             Self::Tree(file) => file.read(buffer, at),
             Self::Host(file) => Ok(file.read_at(buffer, at)?),
             Self::Device(device) => device.read(buffer),
+            Self::HostDevice(_) => Err(ErrorCode::Unsupported),
         }
     }
 
@@ -331,6 +347,7 @@ impl Open {
             Self::Tree(file) => file.read_now(buffer, at),
             Self::Host(file) => host::read_now(file, buffer, at),
             Self::Device(device) => device.read(buffer).ok(),
+            Self::HostDevice(_) => None,
         }
     }
 
@@ -338,7 +355,7 @@ impl Open {
     pub(crate) fn write_now(&self, bytes: &[u8], at: Option<u64>) -> Option<Result<()>> {
         match self {
             Self::Tree(file) => file.write_now(bytes, at),
-            Self::Host(_) => None,
+            Self::Host(_) | Self::HostDevice(_) => None,
             Self::Device(device) => Some(device.write()),
         }
     }
@@ -350,6 +367,7 @@ impl Open {
             (Self::Host(file), Some(at)) => Ok(file.write_all_at(bytes, at)?),
             (Self::Host(file), None) => host::append(file, bytes),
             (Self::Device(device), _) => device.write(),
+            (Self::HostDevice(_), _) => Err(ErrorCode::Unsupported),
         }
     }
 
@@ -357,7 +375,7 @@ impl Open {
         match self {
             Self::Tree(file) => file.set_size(bytes),
             Self::Host(file) => Ok(file.set_len(bytes)?),
-            Self::Device(_) => Err(ErrorCode::Invalid),
+            Self::Device(_) | Self::HostDevice(_) => Err(ErrorCode::Invalid),
         }
     }
 
@@ -365,7 +383,7 @@ impl Open {
         match self {
             Self::Tree(file) => file.set_times(times),
             Self::Host(file) => Ok(file.set_times(file_times(times))?),
-            Self::Device(_) => Ok(()),
+            Self::Device(_) | Self::HostDevice(_) => Ok(()),
         }
     }
 
@@ -374,6 +392,7 @@ impl Open {
             Self::Tree(file) => file.stat(),
             Self::Host(file) => Ok(stat_of(&file.metadata()?)),
             Self::Device(device) => Ok(device.stat()),
+            Self::HostDevice(_) => Ok(device_stat()),
         }
     }
 
@@ -385,12 +404,13 @@ impl Open {
                 Ok((data.dev(), data.ino()))
             }
             Self::Device(device) => Ok(device.identity()),
+            Self::HostDevice(device) => device.identity(),
         }
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
         match self {
-            Self::Tree(_) | Self::Device(_) => Ok(()),
+            Self::Tree(_) | Self::Device(_) | Self::HostDevice(_) => Ok(()),
             Self::Host(file) => Ok(file.sync_all()?),
         }
     }

@@ -69,7 +69,7 @@ pub(super) fn file_system(what: &What) -> &'static str {
     match what {
         What::Directory(_) | What::File(_) => "hostfs",
         What::Text(_) | What::Memory(..) => "tmpfs",
-        What::Device(_) => "devtmpfs",
+        What::Device(_) | What::HostDevice(_) => "devtmpfs",
         What::Generated(_) => "sysfs",
         What::Image(..) => "overlay",
     }

@@ -81,6 +81,6 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
         FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only(None)),
         FileNode::File(File::Tree(file, _)) => Some(Mount::new(Source::Text(file), false, None)),
         FileNode::File(File::Host(file)) => Some(file.read_only()),
-        FileNode::File(File::Device(_)) | FileNode::Link(_) => None,
+        FileNode::File(File::Device(_) | File::HostDevice(_)) | FileNode::Link(_) => None,
     }
 }

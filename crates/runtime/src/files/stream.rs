@@ -7,7 +7,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 use wasmtime_wasi::p2::{
     DynInputStream, DynOutputStream, InputStream, OutputStream, Pollable, StreamError, StreamResult,
 };
-use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn_blocking};
+use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn, spawn_blocking};
 
 use super::node::{Open, Result};
 
@@ -62,9 +62,10 @@ impl Reader {
 
     fn start(&mut self, size: usize) {
         let (file, at) = (self.file.clone(), self.at);
-        self.state = match read_now(&file, at, size) {
-            Some(chunk) => Reading::Done(Ok(chunk)),
-            None => Reading::Waiting(spawn_blocking(move || read(&file, at, size))),
+        self.state = match (file.host_device(), read_now(&file, at, size)) {
+            (Some(device), _) => Reading::Waiting(spawn(device.read(size.min(CHUNK_BYTES)))),
+            (None, Some(chunk)) => Reading::Done(Ok(chunk)),
+            (None, None) => Reading::Waiting(spawn_blocking(move || read(&file, at, size))),
         };
     }
 }
@@ -119,7 +120,10 @@ impl InputStream for Reader {
     }
 
     async fn cancel(&mut self) {
-        if let Reading::Waiting(reading) = std::mem::replace(&mut self.state, Reading::Closed) {
+        if let Reading::Waiting(reading) = std::mem::replace(&mut self.state, Reading::Closed)
+            // A device may never answer.
+            && self.file.host_device().is_none()
+        {
             let _ = reading.await;
         }
     }
@@ -183,7 +187,10 @@ impl OutputStream for Writer {
         self.state = match file.write_now(&bytes, at) {
             Some(Ok(())) => Writing::Idle,
             Some(Err(code)) => Writing::Failed(code),
-            None => Writing::Waiting(spawn_blocking(move || file.write(&bytes, at))),
+            None => Writing::Waiting(match file.host_device() {
+                Some(device) => spawn(device.write(bytes)),
+                None => spawn_blocking(move || file.write(&bytes, at)),
+            }),
         };
         Ok(())
     }

@@ -99,7 +99,7 @@ pub(super) struct File {
     pub(super) write: bool,
     /// Where the next byte is read or written.
     pub(super) position: u64,
-    /// `fdflags`: of these, appending has an effect. Files never make a guest wait for long.
+    /// `fdflags`: of these, appending has an effect. Only devices of the host make a guest wait, unless it says not to.
     pub(super) flags: u16,
     _turn: OwnedSemaphorePermit,
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use tokio::io::Interest;
 use wasmtime_wasi::p2::{InputStream, OutputStream, StreamError};
 use wasmtime_wasi::runtime::spawn_blocking;
 
@@ -10,7 +11,7 @@ use super::abi::{Errno, Fdstat, Filetype, Version, fdflags, filestat, rights};
 use super::descriptors::{Descriptor, File};
 use super::paths::new_times;
 use super::{Call, Failure, Result};
-use crate::files::{self, Opened, hash};
+use crate::files::{self, OpenDevice, Opened, hash};
 
 /// Bytes that are read or written at a time, which the runtime holds for a call. Guests go on where it ends.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -74,13 +75,16 @@ async fn read_file(file: &File, into: &mut [u8], at: u64) -> Result<usize> {
         return Ok(count);
     }
     let open = file.open.clone();
-    let bytes = blocking(move || {
+    let read = move || {
         let mut bytes = vec![0; size];
         let count = open.read(&mut bytes, at)?;
         bytes.truncate(count);
-        Ok(bytes)
-    })
-    .await?;
+        Ok(Bytes::from(bytes))
+    };
+    let bytes = match host_device(file, Interest::READABLE)? {
+        Some(device) => device.read(size).await?,
+        None => blocking(read).await?,
+    };
     into[..bytes.len()].copy_from_slice(&bytes);
     Ok(bytes.len())
 }
@@ -91,6 +95,9 @@ async fn write_file(file: &File, bytes: Vec<u8>, at: Option<u64>) -> Result<usiz
         return Err(Errno::Badf.into());
     }
     let count = bytes.len();
+    if let Some(device) = host_device(file, Interest::WRITABLE)? {
+        return Ok(device.write(bytes.into()).await.map(|()| count)?);
+    }
     match file.open.write_now(&bytes, at) {
         Some(written) => written?,
         None => {
@@ -99,6 +106,16 @@ async fn write_file(file: &File, bytes: Vec<u8>, at: Option<u64>) -> Result<usiz
         }
     }
     Ok(count)
+}
+
+/// The device of the host that a file is; `EAGAIN` where the guest would wait for it and does not want to.
+fn host_device(file: &File, interest: Interest) -> Result<Option<OpenDevice>> {
+    match file.open.host_device() {
+        Some(device) if file.flags & fdflags::NONBLOCK != 0 && !device.is_ready(interest) => {
+            Err(Errno::Again.into())
+        }
+        device => Ok(device),
+    }
 }
 
 pub(super) async fn fd_read(call: &mut Call<'_>, fd: u32, buffers: u32, count: u32, read: u32) -> Result<()> {

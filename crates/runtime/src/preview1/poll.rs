@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::io::Interest;
 use tokio::time::Instant;
 use wasmtime_wasi::p2::Pollable as _;
 
@@ -145,8 +146,14 @@ async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result
                 }
             }
             Descriptor::Process(child) if !writes => waiting.push((read, child.ready())),
-            Descriptor::File(_) => {
-                ready.extend([(read, reads), (write, writes)].iter().filter(|one| one.1).map(|one| one.0))
+            Descriptor::File(file) => {
+                let both = [(read, Interest::READABLE), (write, Interest::WRITABLE)];
+                for (event, interest) in both.into_iter().filter(|(event, _)| wanted.contains(event)) {
+                    match file.open.host_device() {
+                        Some(device) => waiting.push((event, Box::pin(device.ready(interest)))),
+                        None => ready.extend([event]),
+                    }
+                }
             }
             _ => return Err(Errno::Badf.into()),
         }
@@ -169,5 +176,5 @@ async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result
 async fn is_at_end(call: &mut Call<'_>, fd: u32) -> Result<bool> {
     let Descriptor::File(file) = call.descriptors().get(fd)? else { return Ok(false) };
     let (open, position) = (file.open.clone(), file.position);
-    Ok(blocking(move || open.stat()).await?.size <= position)
+    Ok(open.host_device().is_none() && blocking(move || open.stat()).await?.size <= position)
 }

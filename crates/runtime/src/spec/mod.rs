@@ -115,8 +115,8 @@ pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bo
     if let Some(name) = added.into_iter().find(|name| name.trim_start_matches("CAP_") != NATURAL_CAPABILITY) {
         return Err(SpecError::Capability(name.clone()));
     }
-    if !config.devices.is_empty() || !config.cdi_devices.is_empty() {
-        return Err(SpecError::Unsupported("a host device"));
+    if !config.cdi_devices.is_empty() {
+        return Err(SpecError::Unsupported("a CDI device"));
     }
     Ok(())
 }
@@ -248,8 +248,8 @@ mod tests {
     #[test]
     fn the_host_is_out_of_reach() {
         let mut config = named("app");
-        config.devices.push(Default::default());
-        assert_eq!(refuse_host_access(&config, true), Err(SpecError::Unsupported("a host device")));
+        config.cdi_devices.push(Default::default());
+        assert_eq!(refuse_host_access(&config, true), Err(SpecError::Unsupported("a CDI device")));
     }
 
     #[test]

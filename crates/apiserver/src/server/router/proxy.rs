@@ -59,11 +59,11 @@ pub(super) fn concerns(info: &RequestInfo) -> bool {
 }
 
 /// What a client must also be allowed to do: commands are not executed by whoever may read from a
-/// node, although a WebSocket begins with a GET.
+/// node, although a WebSocket begins with a GET, nor are volumes saved.
 pub(super) fn also_needed(info: &RequestInfo) -> Option<RequestInfo> {
     let first = info.rest.first().map(String::as_str);
-    let executes =
-        info.plural == "nodes" && matches!(first, Some("exec" | "attach" | "portForward" | "connect"));
+    let executes = info.plural == "nodes"
+        && matches!(first, Some("exec" | "attach" | "portForward" | "connect" | "volumes"));
     (executes && info.verb == Verb::Get).then(|| RequestInfo { verb: Verb::Create, ..info.clone() })
 }
 

@@ -1,0 +1,217 @@
+//! `coracle agent install`: writes a systemd unit for an agent with the given flags, and starts it.
+//!
+//! The agent joins at its first start, so this needs no network. Its token, and proxies with their passwords, are in a
+//! file that only the owner reads, not in the unit.
+
+mod unit;
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf, absolute};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args as _, CommandFactory as _};
+
+use crate::cli::{Agent, Cli, InstallArgs};
+use crate::datadir::write_private;
+use unit::{ACCOUNT, Sandbox, Unit};
+
+const UNIT: &str = "coracle-agent.service";
+const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
+const SYSTEM_PROGRAM: &str = "/usr/local/bin/coracle";
+/// Variables that the service gets as they are now.
+const INHERITED: [&str; 6] =
+    ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy"];
+/// Seconds that an agent has to stop, beyond the time of its pods.
+const STOP_MARGIN_S: u64 = 30;
+
+pub(super) fn run(arguments: &InstallArgs) -> Result<()> {
+    let is_root = rustix::process::geteuid().is_root();
+    let is_system = arguments.system || (is_root && !arguments.user);
+    if arguments.root.is_none() {
+        ensure!(is_root || !is_system, "only root installs a service of the system: use sudo, or --user");
+        ensure!(
+            Path::new("/run/systemd/system").is_dir(),
+            "systemd does not run here; --root DIR only writes the files"
+        );
+    }
+    let matches = Cli::command().get_matches();
+    let matches = matches.subcommand().and_then(|(_, agent)| agent.subcommand()).context("no command")?.1;
+    let unit = Installation { arguments, matches, is_system }.write()?;
+    println!("wrote {}", unit.display());
+    if arguments.root.is_some() { Ok(()) } else { start(is_system) }
+}
+
+struct Installation<'a> {
+    arguments: &'a InstallArgs,
+    matches: &'a ArgMatches,
+    is_system: bool,
+}
+
+impl Installation<'_> {
+    /// Writes all files, and answers where the unit is.
+    fn write(&self) -> Result<PathBuf> {
+        let agent = &self.arguments.agent;
+        let has_own_dir =
+            !self.is_system || self.matches.value_source("data_dir") != Some(ValueSource::DefaultValue);
+        let data_dir = if has_own_dir { absolute(&agent.dir.data_dir)? } else { SYSTEM_DATA_DIR.into() };
+        let can_join = agent.kubeconfig.is_some() || (agent.token.is_some() && !agent.server.is_empty());
+        ensure!(
+            can_join || fs::read_dir(self.place(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
+            "this node belongs to no cluster yet: give --server and --token, or --kubeconfig"
+        );
+        if let Some(token) = &agent.token {
+            token.parse::<crate::masters::JoinToken>()?;
+        }
+        let config = if self.is_system { "/etc".into() } else { user_config()? };
+        let units = config.join(if self.is_system { "systemd/system" } else { "systemd/user" });
+        let environment = config.join("coracle/agent.env");
+
+        let kubeconfig = agent.kubeconfig.as_ref().map(absolute).transpose()?;
+        let manifests = agent.node.pod_manifest_path.as_ref().map(absolute).transpose()?;
+        let writable = self.arguments.writable.iter().map(absolute).collect::<Result<Vec<_>, _>>()?;
+        let devices = &agent.node.devices;
+        let system = self.is_system.then(|| Sandbox {
+            data_dir: has_own_dir.then_some(&data_dir),
+            kubeconfig: kubeconfig.as_deref(),
+            readable: manifests.as_deref().into_iter().collect(),
+            writable: writable.iter().map(PathBuf::as_path).collect(),
+            devices: devices.iter().map(|device| (device.path.as_path(), device.is_read_only)).collect(),
+            groups: devices.iter().filter_map(|device| group_of(&device.path)).collect(),
+        });
+        let start = [
+            self.program()?.display().to_string(),
+            "agent".into(),
+            format!("--data-dir={}", data_dir.display()),
+        ];
+        let unit = Unit {
+            command: start.into_iter().chain(self.flags()?).collect(),
+            environment: &environment,
+            stop_timeout_s: agent.node.shutdown_grace_period.as_secs() + STOP_MARGIN_S,
+            system,
+        };
+        let text = unit.text()?;
+
+        write_private(&self.prepare(&environment)?, &variables(agent.token.as_deref()))?;
+        if self.is_system {
+            let account = format!("u {ACCOUNT} - \"Coracle agent\" {SYSTEM_DATA_DIR}\n");
+            fs::write(self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, account)?;
+        }
+        let path = self.prepare(&units.join(UNIT))?;
+        fs::write(&path, text).with_context(|| path.display().to_string())?;
+        // What `systemctl enable` makes, also where that cannot run.
+        let link = self.prepare(&units.join(format!("{}.wants/{UNIT}", unit.target())))?;
+        if !link.is_symlink() {
+            std::os::unix::fs::symlink(units.join(UNIT), link)?;
+        }
+        Ok(path)
+    }
+
+    /// The agent's flags as they were given, with absolute paths, and without those that reach it in another way.
+    fn flags(&self) -> Result<Vec<String>> {
+        let mut flags = Vec::new();
+        for flag in Agent::augment_args(clap::Command::new("agent")).get_arguments() {
+            let (id, Some(name)) = (flag.get_id().as_str(), flag.get_long()) else { continue };
+            let is_apart = matches!(id, "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
+            if is_apart
+                || self.matches.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue)
+            {
+                continue;
+            }
+            if !flag.get_action().takes_values() {
+                flags.push(format!("--{name}"));
+                continue;
+            }
+            let is_path = self.matches.try_get_many::<PathBuf>(id).is_ok();
+            for value in self.matches.get_raw(id).into_iter().flatten() {
+                let value = if is_path { absolute(value)?.into_os_string() } else { value.to_owned() };
+                flags.push(format!(
+                    "--{name}={}",
+                    value.to_str().with_context(|| format!("--{name} is not UTF-8"))?
+                ));
+            }
+        }
+        Ok(flags)
+    }
+
+    /// The program of the unit. A service of the system sees no home, and must not run what a user can replace.
+    fn program(&self) -> Result<PathBuf> {
+        if let Some(program) = &self.arguments.program {
+            return Ok(absolute(program)?);
+        }
+        let own = std::env::current_exe()?;
+        let is_installed = (own.starts_with("/usr") || own.starts_with("/opt")) && self.place(&own).exists();
+        if !self.is_system || is_installed {
+            return Ok(own);
+        }
+        // By a rename, since the one before may be running.
+        let copy = self.prepare(Path::new(SYSTEM_PROGRAM))?;
+        let partial = copy.with_extension("new");
+        fs::copy(&own, &partial).with_context(|| partial.display().to_string())?;
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
+        fs::rename(partial, copy)?;
+        Ok(SYSTEM_PROGRAM.into())
+    }
+
+    /// Where a path of the machine is written.
+    fn place(&self, path: &Path) -> PathBuf {
+        self.arguments
+            .root
+            .as_ref()
+            .map_or(path.to_owned(), |root| root.join(path.strip_prefix("/").unwrap_or(path)))
+    }
+
+    /// The same, with its folder made.
+    fn prepare(&self, path: &Path) -> Result<PathBuf> {
+        let place = self.place(path);
+        let folder = place.parent().unwrap_or(&place);
+        fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
+        Ok(place)
+    }
+}
+
+fn user_config() -> Result<PathBuf> {
+    let set = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config"))).context("HOME is not set")
+}
+
+/// The text of the `EnvironmentFile`.
+fn variables(token: Option<&str>) -> String {
+    let inherited = INHERITED.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+    let all = token.map(|token| ("CORACLE_TOKEN", token.to_owned())).into_iter().chain(inherited);
+    all.map(|(name, value)| format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\"")))
+        .collect()
+}
+
+/// The group that may open a device, by number; never root's, which would give much more.
+fn group_of(device: &Path) -> Option<String> {
+    let found = device.metadata();
+    let group = found.as_ref().ok().filter(|data| data.gid() != 0).map(|data| data.gid().to_string());
+    if group.is_none() && !found.is_ok_and(|data| data.mode() & 0o004 != 0) {
+        eprintln!("warning: {} is not there, or only root may open it; the service cannot", device.display());
+    }
+    group
+}
+
+fn start(is_system: bool) -> Result<()> {
+    let run = |words: &[&str]| {
+        let status =
+            Command::new(words[0]).args(&words[1..]).status().with_context(|| words[0].to_owned())?;
+        ensure!(status.success(), "`{}` failed", words.join(" "));
+        Ok(())
+    };
+    let scope = if is_system { "--system" } else { "--user" };
+    if is_system {
+        run(&["systemd-sysusers", "coracle.conf"])?;
+    } else if run(&["loginctl", "enable-linger"]).is_err() {
+        eprintln!(
+            "warning: the agent runs only while you are logged in, until root runs `loginctl enable-linger $USER`"
+        );
+    }
+    run(&["systemctl", scope, "daemon-reload"])?;
+    run(&["systemctl", scope, "restart", UNIT])?;
+    println!("started; `journalctl {scope} -fu {UNIT}` shows its log");
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! `coracle volume save|restore`. The archive goes through the API server's proxy to the volume's node, so this works
+//! from anywhere, and for nodes that only dial out.
+
+use std::io::{BufReader, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use axum::body::Body;
+use coracle_client::api_message;
+use coracle_plan::storage::{SELECTED_NODE, local_path};
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::Api;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::client::ConfigExt as _;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::runtime::wait::await_condition;
+use serde_json::{Value, json};
+use tokio_util::io::ReaderStream;
+use tower::{BoxError, ServiceBuilder, ServiceExt as _};
+
+use crate::cli::{VolumeArgs, VolumeCommand};
+
+/// How long a claim may take to get its volume.
+const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an archive that is saved may stall.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Bytes of a refusal that are read.
+const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a file that are sent at a time.
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(super) async fn run(command: VolumeCommand) -> Result<()> {
+    let done = match &command {
+        VolumeCommand::Save(volume) => Claim::open(volume).await?.save(&volume.file).await,
+        VolumeCommand::Restore { volume, node, overwrite } => {
+            Claim::open(volume).await?.restore(&volume.file, node.as_deref(), *overwrite).await
+        }
+    };
+    done.map_err(|error| error.downcast_ref().map(|error| anyhow!(api_message(error))).unwrap_or(error))
+}
+
+/// A PersistentVolumeClaim in a cluster.
+struct Claim<'a> {
+    client: kube::Client,
+    config: kube::Config,
+    namespace: String,
+    name: &'a str,
+}
+
+impl<'a> Claim<'a> {
+    async fn open(arguments: &'a VolumeArgs) -> Result<Self> {
+        let path = arguments.cluster.kubeconfig_path();
+        let client = coracle_client::remote(&path, &crate::server::agent("volume")).await?;
+        let options = KubeConfigOptions::default();
+        let config = kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(&path)?, &options).await?;
+        let namespace = arguments.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
+        Ok(Self { client, config, namespace, name: &arguments.claim })
+    }
+
+    /// The file appears only when it is whole.
+    async fn save(&self, file: &Path) -> Result<()> {
+        let (node, path) = self.volume().await?;
+        if let Some(pod) = self.user().await? {
+            eprintln!(
+                "warning: pod {pod} uses the volume; files that it changes meanwhile may not fit together"
+            );
+        }
+        let folder = file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
+        let mut partial =
+            tempfile::NamedTempFile::new_in(folder).with_context(|| folder.display().to_string())?;
+        let mut body = self.send(Request::get(path).body(Body::empty())?).await?.into_body();
+        let broke_off = || format!("the archive broke off; the log of node {node} may say why");
+        while let Some(frame) =
+            tokio::time::timeout(STALL_TIMEOUT, body.frame()).await.with_context(broke_off)?
+        {
+            partial.write_all(&frame.with_context(broke_off)?.into_data().unwrap_or_default())?;
+        }
+        let bytes = check(partial.path()).with_context(broke_off)?;
+        partial.as_file().sync_all()?;
+        partial.persist(file).with_context(|| file.display().to_string())?;
+        println!(
+            "saved {}/{} of node {node}: {bytes} bytes in {}",
+            self.namespace,
+            self.name,
+            file.display()
+        );
+        Ok(())
+    }
+
+    async fn restore(&self, file: &Path, wanted_node: Option<&str>, overwrite: bool) -> Result<()> {
+        check(file).with_context(|| format!("{} is no whole .tar.gz", file.display()))?;
+        if let Some(pod) = self.user().await? {
+            bail!("pod {pod} uses the volume: delete it, or scale its owner to zero");
+        }
+        if let Some(node) = wanted_node {
+            self.bind(node).await?;
+        }
+        let (node, path) = self.volume().await?;
+        ensure!(
+            wanted_node.is_none_or(|wanted| wanted == node),
+            "the claim has its volume on node {node} already"
+        );
+        let path = format!("{path}?overwrite={overwrite}");
+        self.send(Request::put(format!("{path}&dryRun=All")).body(Body::empty())?).await?;
+        let archive = ReaderStream::with_capacity(tokio::fs::File::open(file).await?, CHUNK_BYTES);
+        self.send(Request::put(path).body(Body::from_stream(archive))?).await?;
+        println!("restored {}/{} on node {node}", self.namespace, self.name);
+        Ok(())
+    }
+
+    fn claims(&self) -> Api<PersistentVolumeClaim> {
+        Api::namespaced(self.client.clone(), &self.namespace)
+    }
+
+    /// The node of its volume, and where the API has that volume's archive.
+    async fn volume(&self) -> Result<(String, String)> {
+        let name = volume_name(&self.claims().get(self.name).await?);
+        let name = name.context("the claim has no volume yet; `restore --node NODE` makes one")?;
+        let volume = Api::<PersistentVolume>::all(self.client.clone()).get(&name).await?;
+        let node = local_path::node_of(&volume).with_context(|| format!("{name} is no local-path volume"))?;
+        Ok((node.to_owned(), format!("/api/v1/nodes/{node}/proxy/volumes/{name}")))
+    }
+
+    /// Does for a claim without a volume what the scheduler does for its first pod.
+    async fn bind(&self, node: &str) -> Result<()> {
+        if volume_name(&self.claims().get(self.name).await?).is_some() {
+            return Ok(());
+        }
+        Api::<Node>::all(self.client.clone()).get(node).await?;
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
+        self.claims().patch(self.name, &PatchParams::default(), &patch).await?;
+        let is_bound = |claim: Option<&PersistentVolumeClaim>| claim.and_then(volume_name).is_some();
+        let bound =
+            tokio::time::timeout(BINDING_TIMEOUT, await_condition(self.claims(), self.name, is_bound)).await;
+        bound.with_context(|| {
+            format!("the claim gets no volume: see `kubectl describe pvc {}`", self.name)
+        })??;
+        Ok(())
+    }
+
+    /// A pod on a node that mounts the claim and has not ended.
+    async fn user(&self) -> Result<Option<String>> {
+        let live =
+            ListParams::default().fields("spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed");
+        let pods = Api::<Pod>::namespaced(self.client.clone(), &self.namespace).list(&live).await?;
+        let mounts = |pod: &Pod| {
+            let own = pod.metadata.name.as_deref().unwrap_or_default();
+            pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
+                volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.claim_name == self.name)
+                    || (volume.ephemeral.is_some() && format!("{own}-{}", volume.name) == self.name)
+            })
+        };
+        Ok(pods.into_iter().find(mounts).and_then(|pod| pod.metadata.name))
+    }
+
+    /// A request whose body streams, which those of `kube::Client` cannot; an error unless it succeeds.
+    async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>> {
+        let client =
+            legacy::Client::builder(TokioExecutor::new()).build(self.config.rustls_https_connector()?);
+        let service = ServiceBuilder::new()
+            .layer(self.config.base_uri_layer())
+            .layer(self.config.extra_headers_layer()?)
+            .option_layer(self.config.auth_layer()?)
+            .map_err(BoxError::from)
+            .service(client);
+        let response = service.oneshot(request).await.map_err(anyhow::Error::from_boxed)?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let text = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect().await;
+        let text = String::from_utf8_lossy(&text.unwrap_or_default().to_bytes()).into_owned();
+        let of_api = serde_json::from_str::<Value>(&text).unwrap_or_default();
+        let advice =
+            if status == http::StatusCode::CONFLICT { "; --overwrite replaces what it holds" } else { "" };
+        bail!("{}{advice}", of_api["message"].as_str().unwrap_or(text.trim()))
+    }
+}
+
+fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
+    claim.spec.as_ref()?.volume_name.clone().filter(|name| !name.is_empty())
+}
+
+/// The size of a file whose gzip checksum is right.
+fn check(file: &Path) -> Result<u64> {
+    let mut unpacked = flate2::bufread::GzDecoder::new(BufReader::new(std::fs::File::open(file)?));
+    std::io::copy(&mut unpacked, &mut std::io::sink())?;
+    Ok(file.metadata()?.len())
+}

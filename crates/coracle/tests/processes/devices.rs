@@ -1,0 +1,167 @@
+//! What is on a device: character devices, ports of its loopback, and volumes that must outlive it.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+
+use anyhow::{Context as _, Result, ensure};
+use coracle_testkit::{Cluster, eventually};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::Api;
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use serde_json::{Value, json};
+
+use crate::{failure, output};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
+
+/// A pod that runs a script once.
+fn pod(name: &str, script: &str) -> Value {
+    let container = json!({"name": "c", "image": "busybox", "command": ["sh", "-c", script]});
+    let spec =
+        json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [container]});
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
+async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
+    let (pods, pod) = (Api::<Pod>::default_namespaced(cluster.client()), serde_json::from_value(pod)?);
+    eventually("the pod to be taken", || async {
+        Ok(pods.create(&Default::default(), &pod).await.map(drop)?)
+    })
+    .await
+}
+
+/// Waits until the JSON of a pod's status has a text.
+async fn status_has(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    eventually(&format!("{text} in the status of {name}"), || async {
+        let status = json!(pods.get(name).await?.status).to_string();
+        ensure!(status.contains(text), "{status}");
+        Ok(())
+    })
+    .await
+}
+
+/// What a pod prints.
+async fn run(cluster: &Cluster, pod: Value) -> Result<String> {
+    let name = pod["metadata"]["name"].as_str().context("no name")?.to_owned();
+    create(cluster, pod).await?;
+    status_has(cluster, &name, "\"phase\":\"Succeeded\"").await?;
+    Ok(Api::<Pod>::default_namespaced(cluster.client()).logs(&name, &Default::default()).await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<()> {
+    let line = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
+    grantpt(&line).and_then(|()| unlockpt(&line))?;
+    let path = ptsname(&line, Vec::new())?.into_string()?;
+    // A terminal that nobody has open cannot be read from its other end.
+    let _held = rustix::fs::open(&path, rustix::fs::OFlags::NOCTTY, rustix::fs::Mode::empty())?;
+    let cluster = Cluster::start().program(PROGRAM).arg(format!("--device=serial={path}"));
+    let cluster = cluster.arg("--device=zeros=/dev/zero,readonly").await?;
+    let with = |mut pod: Value, device: &str| {
+        pod["spec"]["containers"][0]["resources"] =
+            json!({"limits": {format!("devices.coracle.dev/{device}"): "1"}});
+        pod
+    };
+
+    let echo = "echo ready > /dev/serial; echo got $(head -n 1 /dev/serial) > /dev/serial; cat /dev/serial";
+    create(&cluster, with(pod("owner", echo), "serial")).await?;
+    status_has(&cluster, "owner", "\"running\"").await?;
+    let mut lines = BufReader::new(&line).lines();
+    ensure!(lines.next().context("no line")??.trim() == "ready");
+    (&line).write_all(b"21.5\n")?;
+    ensure!(
+        lines.by_ref().map_while(Result::ok).find(|line| line.starts_with("got")).context("no line")?.trim()
+            == "got 21.5"
+    );
+
+    // A module of WASI 0.1, whose files go another way.
+    let mut second = pod("second", "");
+    let steps = ["write:/dev/serial=next\n", "cat:/dev/serial"];
+    second["spec"]["containers"][0] =
+        json!({"name": "c", "image": "coracle.local/samples/cli", "args": steps});
+    create(&cluster, with(second, "serial")).await?;
+    status_has(&cluster, "second", "Insufficient devices.coracle.dev/serial").await?;
+    let mut intruder = with(pod("intruder", "true"), "serial");
+    intruder["spec"]["nodeName"] = json!("node-1");
+    create(&cluster, intruder).await?;
+    status_has(&cluster, "intruder", "UnexpectedAdmissionError").await?;
+    let script = "head -c 3 /dev/zeros | wc -c; echo x > /dev/zeros || echo refused; test -e /dev/serial || echo absent";
+    let said = run(&cluster, with(pod("reader", script), "zeros")).await?;
+    ensure!(
+        said.trim_start().starts_with("3\n") && said.contains("refused\n") && said.ends_with("absent\n"),
+        "{said}"
+    );
+
+    // It waits for the device, which must not keep it from ending.
+    let pods = Api::<Pod>::default_namespaced(cluster.client());
+    pods.delete("owner", &Default::default()).await?;
+    status_has(&cluster, "second", "\"running\"").await?;
+    ensure!(lines.next().context("no line")??.trim() == "next");
+    // A line, and the end of the input.
+    (&line).write_all(b"22.0\n\x04")?;
+    status_has(&cluster, "second", "Succeeded").await?;
+    ensure!(pods.logs("second", &Default::default()).await?.trim() == "22.0");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pods_reach_the_listed_ports_of_their_host_and_no_others() -> Result<()> {
+    let (listed, other) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+    let (port, other_port) = (listed.local_addr()?.port(), other.local_addr()?.port());
+    std::thread::spawn(move || {
+        listed.incoming().flatten().for_each(|mut client| drop(client.write_all(b"database\n")))
+    });
+    let cluster = Cluster::start().program(PROGRAM).arg(format!("--expose-host-ports={port}")).await?;
+    let script = format!(
+        "nc host.coracle.internal {port}; nc host.coracle.internal {other_port} || echo refused
+         nslookup host.coracle.internal."
+    );
+    let said = run(&cluster, pod("client", &script)).await?;
+    ensure!(["database\n", "refused\n", "169.254.1.2"].iter().all(|text| said.contains(text)), "{said}");
+
+    let policy =
+        json!({"metadata": {"name": "none"}, "spec": {"podSelector": {}, "policyTypes": ["Egress"]}});
+    let policies =
+        Api::<k8s_openapi::api::networking::v1::NetworkPolicy>::default_namespaced(cluster.client());
+    policies.create(&Default::default(), &serde_json::from_value(policy)?).await?;
+    run(&cluster, pod("confined", &format!("while nc -z -w 1 169.254.1.2 {port}; do sleep 0.1; done")))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
+    let cluster = Cluster::start().program(PROGRAM).agents(2).await?;
+    let (data, dir) = (cluster.data_dir(), tempfile::tempdir()?);
+    let file = dir.path().join("data.tar.gz");
+    let file = file.to_str().context("no text")?;
+    for name in ["old", "new"] {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}, "storageClassName": "local-path"});
+        let claim = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?;
+        Api::<PersistentVolumeClaim>::default_namespaced(cluster.client())
+            .create(&Default::default(), &claim)
+            .await?;
+    }
+    let with = |mut pod: Value, claim: &str, node: &str| {
+        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
+        pod
+    };
+    let write = "mkdir /v/d; head -c 300000 /dev/urandom > /v/d/f; ln -s d/f /v/l; sha256sum /v/l";
+    let written = run(&cluster, with(pod("writer", write), "old", "node-1")).await?;
+    output(data, &["volume", "save", "old", file]);
+
+    ensure!(failure(data, &["volume", "restore", "old", file]).contains("--overwrite"));
+    ensure!(failure(data, &["volume", "restore", "new", file]).contains("--node"));
+    output(data, &["volume", "restore", "old", file, "--overwrite"]);
+    output(data, &["volume", "restore", "new", file, "--node", "node-2"]);
+    ensure!(run(&cluster, with(pod("reader", "sha256sum /v/l"), "new", "node-2")).await? == written);
+
+    create(&cluster, with(pod("user", "sleep 600"), "new", "node-2")).await?;
+    status_has(&cluster, "user", "\"running\"").await?;
+    ensure!(failure(data, &["volume", "restore", "new", file, "--overwrite"]).contains("pod user uses"));
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! `coracle agent install`, into a folder: systemd reads the units, and nothing is installed.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use coracle_testkit::tool;
+
+use crate::{coracle, failure, output, start_master, started};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
+
+/// Installs below `root`, and answers the path of the unit.
+fn install(root: &Path, flags: &[&str]) -> String {
+    let mut command =
+        coracle(root, &["agent", "install", "--program", PROGRAM, "--root", root.to_str().unwrap()]);
+    command.args(flags).current_dir(root).env_remove("CORACLE_DATA_DIR").env("XDG_CONFIG_HOME", "/config");
+    let done = command.env("HTTPS_PROXY", "http://me:secret@proxy.example:3128").output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    String::from_utf8(done.stdout).unwrap().trim().strip_prefix("wrote ").unwrap().to_owned()
+}
+
+/// `systemd-analyze` succeeds, and has no complaint about the unit.
+fn analyze(root: &Path, arguments: &[&str], unit: &str) {
+    let Some(program) = tool("systemd-analyze") else { return };
+    let done = Command::new(program).args(arguments).arg(unit).env("XDG_RUNTIME_DIR", root).output().unwrap();
+    assert!(done.status.success() && !String::from_utf8_lossy(&done.stderr).contains("coracle"), "{done:?}");
+}
+
+#[test]
+fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
+    let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (root, (_master, url)) = (root.path(), start_master(data.path()));
+    let token = output(data.path(), &["token", "create", "--agent"]);
+    let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
+    assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
+
+    let joins = ["--system", "--server", &url, "--token", &token];
+    let plain = install(root, &joins);
+    analyze(root, &["verify"], &plain);
+    // Of 100; a unit without settings has 96.
+    analyze(root, &["security", "--offline=true", "--threshold=20"], &plain);
+    let secrets = root.join("etc/coracle/agent.env");
+    let variables = std::fs::read_to_string(&secrets).unwrap();
+    assert!(variables.contains(&token) && variables.contains("me:secret"));
+    assert_eq!(secrets.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(root.join("etc/systemd/system/multi-user.target.wants/coracle-agent.service").is_symlink());
+
+    let more = "--data-dir=/srv/my data 100%|--pod-manifest-path=pods|--device=zeros=/dev/zero,readonly|--allow-host-path\
+        |--writable=/srv/out|--kubeconfig=node.yaml|--expose-host-ports=1,2";
+    let unit = install(root, &[&joins[..], &more.split('|').collect::<Vec<_>>()].concat());
+    analyze(root, &["verify"], &unit);
+    let text = std::fs::read_to_string(unit).unwrap();
+    let pods = format!("--pod-manifest-path={}/pods", root.canonicalize().unwrap().display());
+    for part in
+        [r#""--data-dir=/srv/my data 100%%""#, &pods, "DeviceAllow=/dev/zero r\n", "BindPaths=/srv/out\n"]
+    {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+    assert!(!text.contains(&token) && !text.contains("secret") && !text.contains("PrivateDevices"), "{text}");
+}
+
+#[test]
+fn the_command_of_a_users_service_joins_the_cluster() {
+    let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (root, (_master, url)) = (root.path(), start_master(data.path()));
+    let token = output(data.path(), &["token", "create", "--agent"]);
+    let flags = "--user --data-dir=state --node-name=edge --gateway-http-port=0 --gateway-https-port=0";
+    let flags: Vec<&str> = flags.split(' ').chain(["--server", &url, "--token", &token]).collect();
+    let unit = install(root, &flags);
+    analyze(root, &["--user", "verify"], &unit);
+
+    let text = std::fs::read_to_string(unit).unwrap();
+    let mut words = text.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap().split(' ');
+    let variables = std::fs::read_to_string(root.join("config/coracle/agent.env")).unwrap();
+    let (name, value) = variables.lines().next().unwrap().split_once('=').unwrap();
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words).env(name, value.trim_matches('"'));
+    let _agent = started(command, "node edge is running");
+    assert!(root.join("state/edge").is_dir());
+}

@@ -1,0 +1,123 @@
+//! Character devices that the machine's administrator offers by name, as extended resources.
+//!
+//! A name stands for one device, so there is nothing to allocate: whoever requests `devices.coracle.dev/NAME` finds it
+//! at `/dev/NAME`, and the capacity says how many containers may have it at once.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use coracle_cri::runtime::v1 as cri;
+use coracle_plan::kubelet::{Eviction, admission, quantity};
+use coracle_plan::scheduler::resources::Resources;
+use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+/// How the names of their resources begin.
+pub(crate) const PREFIX: &str = "devices.coracle.dev/";
+/// Bytes of a name: Kubernetes' limit for that part of a resource's.
+const NAME_BYTES_MAX: usize = 63;
+
+/// A device that pods may request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Device {
+    /// Of its resource, and below a container's `/dev`.
+    pub name: String,
+    /// Where the host has it.
+    pub path: PathBuf,
+    /// Whether writing is refused.
+    pub is_read_only: bool,
+    /// Containers that may have it at a time.
+    pub shares: u16,
+}
+
+/// A text that describes no device.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected NAME=/PATH[,readonly][,shares=N], with a name of letters, digits and dashes")]
+pub struct InvalidDevice;
+
+impl FromStr for Device {
+    type Err = InvalidDevice;
+
+    fn from_str(text: &str) -> Result<Self, InvalidDevice> {
+        let mut parts = text.split(',');
+        let (name, path) = parts.next().and_then(|first| first.split_once('=')).ok_or(InvalidDevice)?;
+        let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
+            && name.trim_matches('-') == name
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        if !is_name || !path.starts_with('/') {
+            return Err(InvalidDevice);
+        }
+        let mut device = Self { name: name.to_owned(), path: path.into(), is_read_only: false, shares: 1 };
+        for option in parts {
+            match (option, option.strip_prefix("shares=").map(str::parse)) {
+                ("readonly", _) => device.is_read_only = true,
+                (_, Some(Ok(shares @ 1..))) => device.shares = shares,
+                _ => return Err(InvalidDevice),
+            }
+        }
+        Ok(device)
+    }
+}
+
+impl Device {
+    fn resource(&self) -> String {
+        format!("{PREFIX}{}", self.name)
+    }
+
+    fn is_present(&self) -> bool {
+        self.path.metadata().is_ok_and(|data| data.file_type().is_char_device())
+    }
+}
+
+/// For the Node's capacity.
+pub(crate) fn capacity(devices: &[Device]) -> BTreeMap<String, Quantity> {
+    devices.iter().map(|device| (device.resource(), Quantity(device.shares.to_string()))).collect()
+}
+
+/// For what is allocatable: nothing of a device that is unplugged.
+pub(crate) fn allocatable(devices: &[Device]) -> BTreeMap<String, Quantity> {
+    let amount = |device: &Device| Quantity(if device.is_present() { device.shares } else { 0 }.to_string());
+    devices.iter().map(|device| (device.resource(), amount(device))).collect()
+}
+
+/// Why a pod cannot have the devices that it asks for. One that names its node has not asked the scheduler.
+pub(crate) fn refusal(devices: &[Device], asks: &Resources, others: &Resources) -> Option<Eviction> {
+    asks.scalar.iter().filter(|(name, _)| name.starts_with(PREFIX)).find_map(|(name, asks)| {
+        let has = devices.iter().find(|device| device.resource() == *name).map_or(0, |device| device.shares);
+        admission::device_refusal(name, *asks, others.scalar.get(name).copied().unwrap_or(0), has.into())
+    })
+}
+
+/// Those that a container requests, for the runtime.
+pub(crate) fn of_container(devices: &[Device], container: &Container) -> Vec<cri::Device> {
+    let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
+        return Vec::new();
+    };
+    let is_requested = |device: &&Device| limits.get(&device.resource()).and_then(quantity::units) > Some(0);
+    let for_runtime = |device: &Device| cri::Device {
+        container_path: format!("/dev/{}", device.name),
+        host_path: device.path.to_string_lossy().into_owned(),
+        permissions: if device.is_read_only { "r" } else { "rw" }.to_owned(),
+    };
+    devices.iter().filter(is_requested).map(for_runtime).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_no_character_device_cannot_be_allocated() {
+        let devices =
+            ["a=/dev/null,readonly,shares=3", "b=/dev/unplugged", "c=/"].map(|it| it.parse().unwrap());
+        let amounts = |all: BTreeMap<String, Quantity>| all.into_values().map(|it| it.0).collect::<Vec<_>>();
+        assert_eq!(amounts(capacity(&devices)), ["3", "1", "1"]);
+        assert_eq!(amounts(allocatable(&devices)), ["3", "0", "0"]);
+        for wrong in ["a", "=/dev/null", "../a=/dev/null", "a=null", "a=/dev/null,shares=0", "a=/dev/null,ro"]
+        {
+            assert_eq!(wrong.parse::<Device>(), Err(InvalidDevice), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! `/volumes/<name>`: a `local-path` volume as an archive, which `GET` saves and `PUT` restores.
+
+use std::collections::HashMap;
+use std::io::{self, BufWriter, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::extract::{Path, Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::spawn_blocking;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::Host;
+use crate::stats;
+use crate::volumes::{archive, local_path_dir};
+
+/// Bytes that are sent at a time, and how many such chunks wait for a slow link.
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNKS_MAX: usize = 4;
+/// How long an archive may stall before its thread gives up.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Tenths of the free disk that a restored volume may take.
+const FREE_TENTHS_MAX: u64 = 9;
+
+/// One restore at a time, since each counts on the free disk. Nodes of one process share it.
+static RESTORING: Mutex<()> = Mutex::const_new(());
+
+type Refusal = (StatusCode, String);
+
+pub(super) async fn save(
+    State(host): State<Arc<Host>>,
+    Path(name): Path<String>,
+) -> Result<Response, Refusal> {
+    let directory = directory(&host, &name)?;
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    spawn_blocking(move || {
+        let mut to = BufWriter::with_capacity(CHUNK_BYTES, Chunks(Some(sender.clone())));
+        if let Err(error) = archive::save(&directory, &mut to) {
+            tracing::warn!(name, %error, "a volume was not saved");
+            // The answer breaks off, so that the client does not take a part for the whole.
+            to.get_mut().0 = None;
+            let _ = Handle::current().block_on(sender.send_timeout(Err(error), STALL_TIMEOUT));
+        }
+    });
+    Ok(([(header::CONTENT_TYPE, "application/gzip")], Body::from_stream(ReceiverStream::new(chunks)))
+        .into_response())
+}
+
+/// `overwrite` allows it for a volume that is not empty. `dryRun` only checks that, before much is sent.
+pub(super) async fn restore(
+    State(host): State<Arc<Host>>,
+    Path(name): Path<String>,
+    Query(query): Query<HashMap<String, String>>,
+    body: Body,
+) -> Result<StatusCode, Refusal> {
+    let directory = directory(&host, &name)?;
+    let turn = RESTORING.lock().await;
+    if query.get("overwrite").is_none_or(|value| value != "true") && !archive::is_empty(&directory) {
+        return Err((StatusCode::CONFLICT, "the volume is not empty\n".to_owned()));
+    }
+    if query.contains_key("dryRun") {
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let restored = spawn_blocking(move || {
+        let _turn = turn;
+        let bytes_max = stats::disk(&host.config.state_dir).available / 10 * FREE_TENTHS_MAX;
+        archive::restore(&directory, Upload { body: body.into_data_stream(), rest: Bytes::new() }, bytes_max)
+    });
+    match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+        Ok(()) => Ok(StatusCode::NO_CONTENT),
+        Err(error) => {
+            Err((StatusCode::UNPROCESSABLE_ENTITY, format!("the volume was not restored: {error}\n")))
+        }
+    }
+}
+
+fn directory(host: &Host, name: &str) -> Result<PathBuf, Refusal> {
+    if name.starts_with('.') || name.contains(['/', '\0']) {
+        return Err((StatusCode::BAD_REQUEST, format!("{name:?} is no name of a volume\n")));
+    }
+    Ok(local_path_dir(&host.config).join(name))
+}
+
+/// The body of an answer, for a thread that may block.
+struct Chunks(Option<mpsc::Sender<io::Result<Bytes>>>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sender = self.0.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
+        let sent =
+            Handle::current().block_on(sender.send_timeout(Ok(Bytes::copy_from_slice(bytes)), STALL_TIMEOUT));
+        if sent.is_err() {
+            self.0 = None;
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The body of a request, for a thread that may block.
+struct Upload {
+    body: BodyDataStream,
+    rest: Bytes,
+}
+
+impl Read for Upload {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            match Handle::current().block_on(tokio::time::timeout(STALL_TIMEOUT, self.body.next()))? {
+                Some(chunk) => self.rest = chunk.map_err(io::Error::other)?,
+                None => return Ok(0),
+            }
+        }
+        let taken = self.rest.split_to(into.len().min(self.rest.len()));
+        into[..taken.len()].copy_from_slice(&taken);
+        Ok(taken.len())
+    }
+}

@@ -1,0 +1,188 @@
+//! The directory of a `local-path` volume as a gzipped tar archive, and back. All of it blocks.
+//!
+//! A guest may write to the directory while it is saved, and could put a link to the node's keys in the place of
+//! what is read next. So everything is opened relative to its directory, and no link is followed.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, readlinkat, statat};
+use rustix::io::Errno;
+use tar::{Archive, Builder, EntryType, Header};
+
+use crate::disk;
+
+/// Directories within directories; a deeper volume is not saved.
+const DEPTH_MAX: usize = 128;
+
+/// Writes the archive. A directory that no pod has used yet is an empty one.
+pub(crate) fn save(directory: &Path, to: impl Write) -> io::Result<()> {
+    let mut archive = Builder::new(GzEncoder::new(to, Compression::fast()));
+    match File::open(directory) {
+        Ok(top) => append_directory(&mut archive, &top, Path::new(""))?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    archive.into_inner()?.finish()?.flush()
+}
+
+fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &Path) -> io::Result<()> {
+    if path.components().count() > DEPTH_MAX {
+        return Err(io::Error::other(format!("more than {DEPTH_MAX} directories deep")));
+    }
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = Path::new(std::ffi::OsStr::from_bytes(entry.file_name().to_bytes()));
+        if name == Path::new(".") || name == Path::new("..") {
+            continue;
+        }
+        let path = path.join(name);
+        match append(archive, directory, name, &path) {
+            Ok(Some(below)) => append_directory(archive, &below, &path)?,
+            Ok(None) => {}
+            // Removed meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        }
+    }
+    Ok(())
+}
+
+/// Appends one entry; answers it if it is a directory.
+fn append(
+    archive: &mut Builder<impl Write>,
+    parent: &File,
+    name: &Path,
+    path: &Path,
+) -> io::Result<Option<File>> {
+    let mut header = Header::new_gnu();
+    match FileType::from_raw_mode(statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode) {
+        FileType::RegularFile | FileType::Directory => {}
+        FileType::Symlink => {
+            let target = readlinkat(parent, name, Vec::new())?;
+            header.set_entry_type(EntryType::Symlink);
+            header.set_mode(0o777);
+            header.set_size(0);
+            archive.append_link(&mut header, path, std::ffi::OsStr::from_bytes(target.to_bytes()))?;
+            return Ok(None);
+        }
+        // Guests can make no others.
+        _ => return Ok(None),
+    }
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(openat(parent, name, flags, Mode::empty())?);
+    let data = file.metadata()?;
+    header.set_metadata(&data);
+    if data.is_dir() {
+        archive.append_data(&mut header, path, io::empty())?;
+        return Ok(Some(file));
+    }
+    // Exactly as long as the header says, whatever becomes of the file.
+    archive.append_data(&mut header, path, (&file).chain(io::repeat(0)).take(data.len()))?;
+    Ok(None)
+}
+
+/// Whether a volume has nothing in it.
+pub(crate) fn is_empty(directory: &Path) -> bool {
+    fs::read_dir(directory)
+        .map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |mut all| all.next().is_none())
+}
+
+/// Makes the archive the directory's content, once all of it has arrived and is on disk; until then nothing changes.
+/// It may unpack to `bytes_max`.
+pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
+    let (new, old) = (beside(directory, "new"), beside(directory, "old"));
+    remove(&new).and_then(|()| remove(&old))?;
+    fs::create_dir_all(&new)?;
+    if let Err(error) = unpack(&new, from, bytes_max) {
+        return remove(&new).and(Err(error));
+    }
+    match fs::rename(directory, &old) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => fs::rename(&new, directory)?,
+    }
+    directory.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
+    remove(&old)
+}
+
+/// The `tar` crate keeps every entry inside `into`, and drops set-user-ID bits.
+fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
+    let mut archive = Archive::new(GzDecoder::new(from).take(bytes_max));
+    let unpacked = archive.unpack(into);
+    let mut rest = archive.into_inner();
+    // The checksum comes last, and tells a whole archive from one that broke off.
+    let checked = unpacked.and_then(|()| io::copy(&mut rest, &mut io::sink()));
+    if rest.limit() == 0 {
+        return Err(Errno::NOSPC.into());
+    }
+    checked?;
+    fs::set_permissions(into, fs::Permissions::from_mode(0o777))?;
+    #[cfg(target_os = "linux")]
+    rustix::fs::syncfs(File::open(into)?)?;
+    Ok(())
+}
+
+/// No volume's name begins with a dot.
+fn beside(directory: &Path, role: &str) -> PathBuf {
+    directory.with_file_name(format!(".{role}-{}", directory.file_name().unwrap_or_default().display()))
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    disk::remove_all(directory)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_comes_back_whole_or_not_at_all_and_links_stay_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to, long) = (dir.path().join("from"), dir.path().join("to"), "d/".repeat(80));
+        fs::create_dir_all(from.join(&long)).unwrap();
+        fs::write(from.join(&long).join("file"), [7; 5000]).unwrap();
+        fs::set_permissions(from.join(&long).join("file"), fs::Permissions::from_mode(0o4640)).unwrap();
+        symlink(dir.path(), from.join("out")).unwrap();
+        let mut archive = Vec::new();
+        save(&from, &mut archive).unwrap();
+
+        fs::create_dir(&to).unwrap();
+        fs::write(to.join("before"), "").unwrap();
+        assert!(restore(&to, &archive[..archive.len() - 1], u64::MAX).is_err());
+        assert_eq!(restore(&to, &archive[..], 4096).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert!(to.join("before").exists());
+
+        restore(&to, &archive[..], u64::MAX).unwrap();
+        let file = to.join(&long).join("file");
+        assert_eq!(fs::read(&file).unwrap(), [7; 5000]);
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o7777, 0o640);
+        assert_eq!(fs::read_link(to.join("out")).unwrap(), dir.path());
+        assert!(!to.join("before").exists());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left beside them");
+    }
+
+    #[test]
+    fn an_archive_writes_nothing_outside_of_its_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+        let mut header = Header::new_gnu();
+        header.set_size(0);
+        header.set_mode(0o644);
+        header.set_entry_type(EntryType::Symlink);
+        archive.append_link(&mut header.clone(), "out", dir.path()).unwrap();
+        header.set_entry_type(EntryType::Regular);
+        archive.append_data(&mut header, "out/planted", io::empty()).unwrap();
+        let archive = archive.into_inner().unwrap().finish().unwrap();
+        assert!(restore(&dir.path().join("volume"), &archive[..], u64::MAX).is_err());
+        assert!(is_empty(dir.path()));
+    }
+}

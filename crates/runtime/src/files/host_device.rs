@@ -1,0 +1,120 @@
+//! Character devices of the host that a container's configuration names (CRI's `devices`).
+//!
+//! A serial line may say nothing for hours, so no thread waits for one: it is opened without blocking and polled.
+//! Only devices that cannot be polled, such as I²C, are read and written on a thread. WASI has no `ioctl`.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Mode, OFlags};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
+use wasmtime_wasi::runtime::spawn_blocking;
+
+use super::node::{Identity, Result, stat};
+
+/// A device that may be opened. It need not be plugged in.
+#[derive(Debug)]
+pub(crate) struct HostDevice {
+    pub(crate) path: PathBuf,
+    pub(crate) is_readable: bool,
+    pub(crate) is_writable: bool,
+}
+
+/// One that is open. Clones are the same one.
+#[derive(Clone)]
+pub(crate) struct OpenDevice {
+    file: Arc<File>,
+    /// Absent for a device that cannot be polled.
+    polled: Option<Arc<AsyncFd<Arc<File>>>>,
+}
+
+/// What is told of any of them.
+pub(super) fn device_stat() -> DescriptorStat {
+    stat(DescriptorType::CharacterDevice, 1, 0, None)
+}
+
+impl HostDevice {
+    pub(super) fn identity(&self) -> Result<Identity> {
+        let data = self.path.metadata()?;
+        Ok((data.dev(), data.ino()))
+    }
+
+    /// Must be called inside a tokio runtime.
+    pub(super) fn open(&self, write: bool) -> Result<OpenDevice> {
+        let access = match (self.is_readable, write) {
+            (true, false) => OFlags::RDONLY,
+            (true, true) => OFlags::RDWR,
+            (false, true) => OFlags::WRONLY,
+            (false, false) => return Err(ErrorCode::Access),
+        };
+        // A terminal must not become that of this process.
+        let flags = access | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&self.path, flags, Mode::empty()).map_err(io::Error::from)?);
+        if !file.metadata()?.file_type().is_char_device() {
+            return Err(ErrorCode::NoDevice);
+        }
+        let file = Arc::new(file);
+        #[expect(unsafe_code, reason = "tokio cannot know that the descriptor stays open")]
+        // SAFETY: the `AsyncFd` holds a reference to the file, which owns its descriptor and never replaces it.
+        let polled = unsafe { AsyncFd::register(Arc::clone(&file)) };
+        Ok(OpenDevice { polled: polled.ok().map(Arc::new), file })
+    }
+}
+
+impl OpenDevice {
+    pub(super) fn identity(&self) -> Result<Identity> {
+        let data = self.file.metadata()?;
+        Ok((data.dev(), data.ino()))
+    }
+
+    /// Waits for some bytes; none at the end. Dropping the future takes none from a device that is polled.
+    pub(crate) async fn read(self, size: usize) -> Result<Bytes> {
+        let read = move |mut file: &File| {
+            let mut bytes = vec![0; size];
+            let count = file.read(&mut bytes)?;
+            bytes.truncate(count);
+            io::Result::Ok(Bytes::from(bytes))
+        };
+        Ok(match &self.polled {
+            Some(polled) => polled.async_io(Interest::READABLE, |file| read(file)).await?,
+            None => spawn_blocking(move || read(&self.file)).await?,
+        })
+    }
+
+    /// Writes everything, as fast as the device takes it.
+    pub(crate) async fn write(self, mut bytes: Bytes) -> Result<()> {
+        let Some(polled) = &self.polled else {
+            return Ok(spawn_blocking(move || (&*self.file).write_all(&bytes)).await?);
+        };
+        while !bytes.is_empty() {
+            match polled.async_io(Interest::WRITABLE, |file| (&**file).write(&bytes)).await? {
+                0 => return Err(ErrorCode::Io),
+                count => bytes = bytes.slice(count..),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether reading, or writing, would not wait now.
+    pub(crate) fn is_ready(&self, interest: Interest) -> bool {
+        let wanted = if interest.is_readable() { PollFlags::IN } else { PollFlags::OUT };
+        poll(&mut [PollFd::new(&self.file, wanted)], Some(&Timespec::default())) != Ok(0)
+    }
+
+    /// Waits until [`OpenDevice::is_ready`].
+    pub(crate) async fn ready(self, interest: Interest) {
+        let Some(polled) = &self.polled else { return };
+        // What tokio remembers may be older than the last read.
+        let check =
+            |_: &_| if self.is_ready(interest) { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
+        // The read or write that follows reports what is wrong.
+        let _ = polled.async_io(interest, check).await;
+    }
+}
