@@ -15,14 +15,16 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::wire;
 
 /// How long a call may take; beyond it: 502.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of an answer; beyond it: 502.
-const ANSWER_BYTES_MAX: usize = 32 << 20;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Calls at a time; more wait, within their time.
+const CALLS_MAX: usize = 16;
 
 /// A client, which is made when it is first used.
 #[derive(Debug)]
@@ -31,12 +33,13 @@ pub(crate) struct Outbound {
     name: &'static str,
     /// Its authorities; without any, those of this machine.
     ca_pem: String,
+    turns: Semaphore,
     client: OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
 }
 
 impl Outbound {
     pub(crate) fn new(name: &'static str, ca_pem: String) -> Self {
-        Self { name, ca_pem, client: OnceCell::new() }
+        Self { name, ca_pem, turns: Semaphore::new(CALLS_MAX), client: OnceCell::new() }
     }
 
     /// Sends a request, with a form as its body unless that is empty; answers the status and the JSON that came.
@@ -62,6 +65,7 @@ impl Outbound {
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), Status> {
+        let _turn = self.turns.acquire().await;
         let client = self.client.get_or_try_init(async || {
             let mut tls = match self.ca_pem.as_str() {
                 // Not an error where the machine has none: plain HTTP needs none.

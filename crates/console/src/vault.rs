@@ -72,10 +72,11 @@ impl Vault {
         let mut owned =
             self.0.range(RangeRequest { keys_only: true, ..owned }).await.map_err(unavailable)?.kvs;
         owned.sort_by_key(|kv| std::cmp::Reverse(kv.create_revision));
-        let oldest = owned.into_iter().skip(PER_OWNER_MAX - 1).take(PER_OWNER_MAX);
-        let mut success: Vec<Op> = oldest.map(|kv| delete(KeyRange::Key(kv.key))).collect();
+        for oldest in owned.iter().skip(PER_OWNER_MAX - 1) {
+            self.revoke(oldest.lease).await;
+        }
         let lease = self.0.lease_grant(0, (expires - now_s()).max(1)).await.map_err(unavailable)?.id;
-        success.push(Op::Put(PutRequest { lease, ..PutRequest::new(key(purpose, &secret), sealed) }));
+        let success = vec![Op::Put(PutRequest { lease, ..PutRequest::new(key(purpose, &secret), sealed) })];
         self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(unavailable)?;
         Ok(secret)
     }
@@ -102,9 +103,20 @@ impl Vault {
     ) -> Result<Option<T>, Status> {
         // Read first, so that guessing writes nothing to the log.
         let Some(value) = self.get(purpose, secret).await? else { return Ok(None) };
-        let success = vec![delete(KeyRange::Key(key(purpose, secret).into()))];
+        let range = KeyRange::Key(key(purpose, secret).into());
+        let success = vec![Op::Delete(DeleteRequest { range, prev_kv: true })];
         let done = self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(unavailable)?;
-        Ok(matches!(done.responses[..], [OpResponse::Delete(1, _)]).then_some(value))
+        let Some(OpResponse::Delete(_, deleted)) = done.responses.first() else { return Ok(None) };
+        let Some(deleted) = deleted.first() else { return Ok(None) };
+        self.revoke(deleted.lease).await;
+        Ok(Some(value))
+    }
+
+    /// Ends a lease with its key, so that a user's leases are as few as the secrets. One that stays ends by itself.
+    async fn revoke(&self, lease: i64) {
+        if let Err(error) = self.0.lease_revoke(lease).await {
+            tracing::debug!(%error, "the lease of a secret was not revoked");
+        }
     }
 }
 
@@ -132,10 +144,6 @@ fn prefix(purpose: Purpose, secret: &str) -> String {
 
 fn key(purpose: Purpose, secret: &str) -> String {
     format!("{}{}", prefix(purpose, secret), hex::encode(Sha256::digest(secret)))
-}
-
-fn delete(range: KeyRange) -> Op {
-    Op::Delete(DeleteRequest { range, prev_kv: false })
 }
 
 fn unavailable(error: coracle_store::Error) -> Status {
@@ -171,5 +179,7 @@ mod tests {
         let takers = (0..8).map(|_| vault.take::<String>(Purpose::Code, &bob));
         let taken = futures::future::try_join_all(takers).await.unwrap();
         assert_eq!(taken.iter().flatten().count(), 1);
+        // The lease of the one that had ended may be there still.
+        assert!(vault.0.lease_list().await.unwrap().len() <= PER_OWNER_MAX + 1);
     }
 }

@@ -14,6 +14,8 @@ use serde_json::Value;
 
 /// Bytes of a request in JSON; beyond it: 413.
 const JSON_BYTES_MAX: usize = 16 << 10;
+/// How long it may take to arrive; beyond it: 504. Some come from clients that nobody knows yet.
+const JSON_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 /// Bytes of an object's name (RFC 1123).
 const NAME_BYTES_MAX: usize = 253;
 
@@ -33,7 +35,8 @@ pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Status> 
 
 /// A body of JSON.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
-    let body = read(body, JSON_BYTES_MAX).await?;
+    let body = tokio::time::timeout(JSON_TIMEOUT, read(body, JSON_BYTES_MAX)).await;
+    let body = body.map_err(|_| Status::timeout("the body did not arrive in time", 0))??;
     serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the body: {error}")))
 }
 

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 4_000_000;
 const SPAN_S: i64 = 3600;
 /// The shortest time between two samples, and the longest.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
-const PERIOD_MAX: Duration = Duration::from_secs(300);
+pub(super) const PERIOD_MAX: Duration = Duration::from_secs(300);
 
 /// Samples, oldest first.
 #[derive(Debug, Default)]

@@ -8,6 +8,7 @@ use futures::stream::{self, StreamExt as _};
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use super::ring::PERIOD_MAX;
 use super::routes::{self, Histogram};
 use super::series::{Sample, Series, SeriesKind};
 use crate::api::{self, ApiServer};
@@ -79,7 +80,7 @@ impl Stats {
 impl Sampler {
     /// The least time until the next sample.
     pub(super) fn period(&self) -> Duration {
-        PERIOD_PER_NODE * self.nodes
+        (PERIOD_PER_NODE * self.nodes).min(PERIOD_MAX)
     }
 
     pub(super) async fn sample(&mut self, api: &dyn ApiServer) -> Result<Sample, Status> {
