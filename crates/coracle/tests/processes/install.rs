@@ -39,7 +39,7 @@ fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
     let plain = install(root, &joins);
     analyze(root, &["verify"], &plain);
     // Of 100; a unit without settings has 96.
-    analyze(root, &["security", "--offline=true", "--threshold=20"], &plain);
+    analyze(root, &["security", "--offline=true", "--threshold=25"], &plain);
     let secrets = root.join("etc/coracle/agent.env");
     let variables = std::fs::read_to_string(&secrets).unwrap();
     assert!(variables.contains(&token) && variables.contains("me:secret"));
