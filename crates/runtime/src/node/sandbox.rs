@@ -57,14 +57,15 @@ impl Sandbox {
         }
     }
 
-    /// Has a program made for as long as the sandbox is ready. Answers since when.
-    pub(crate) fn want(&self, source: &Source, program: Making) -> Instant {
+    /// Has a program made for as long as the sandbox is ready. Answers since when, and what to wait for: the
+    /// first attempt, so that one which has failed while nobody waited is reported and not begun again.
+    pub(crate) fn want(&self, source: &Source, program: Making) -> (Instant, Making) {
         let mut wanted = self.wanted.lock();
-        let since = wanted.get(source).map_or_else(Instant::now, |(since, _)| *since);
+        let first = wanted.get(source).cloned().unwrap_or_else(|| (Instant::now(), program));
         if self.is_ready() {
-            wanted.insert(source.clone(), (since, program));
+            wanted.insert(source.clone(), first.clone());
         }
-        since
+        first
     }
 
     /// Waits for a program no longer.
