@@ -101,7 +101,7 @@ async fn give_login(cluster: &Cluster, registry: &DockerRegistry, proof: Value) 
 fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
     let puller = Puller::from(Store::open(None)?);
     let url = master.url.clone();
-    puller.join(master.tls.clone(), move || vec![url.clone()]);
+    puller.join(Default::default(), master.tls.clone(), move || vec![url.clone()]);
     Ok(puller)
 }
 

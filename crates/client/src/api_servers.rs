@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coracle_uplink::{Dialer, Uplink};
 use http::Uri;
 use http::uri::{Authority, Scheme};
 use parking_lot::Mutex;
@@ -22,6 +23,8 @@ const PORT_DEFAULT: u16 = 6443;
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// How long it may take where there is no other, or all of them were tried in vain: the link may be slow.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// How long it may take through an uplink, which fails its streams itself when its master is gone.
+const CONNECT_TIMEOUT_UPLINK: Duration = Duration::from_secs(60);
 
 /// A cluster's API servers. Cheap to clone; clones share the list.
 #[derive(Clone, Debug)]
@@ -35,6 +38,7 @@ struct State {
     term: CancellationToken,
     /// Failures since a server last answered.
     failures: usize,
+    dialer: Dialer,
 }
 
 impl ApiServers {
@@ -47,6 +51,21 @@ impl ApiServers {
         Self::of(parsed?).ok_or_else(|| Error::Url { url: String::new() })
     }
 
+    /// Whichever master an uplink leads to. The uplink changes over to another by itself.
+    #[must_use]
+    pub fn through(uplink: Uplink) -> Self {
+        let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];
+        let state =
+            State { servers, term: CancellationToken::new(), failures: 0, dialer: Dialer::Uplink(uplink) };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// How connections to these servers come about.
+    #[must_use]
+    pub fn dialer(&self) -> Dialer {
+        self.0.lock().dialer.clone()
+    }
+
     /// The one server of a kubeconfig, whatever its scheme and path are.
     pub(crate) fn one(url: &Uri) -> Result<Self, Error> {
         let only = url.authority().cloned().into_iter().collect();
@@ -55,7 +74,7 @@ impl ApiServers {
 
     fn of(mut servers: Vec<Authority>) -> Option<Self> {
         deduplicate(&mut servers);
-        let state = State { servers, term: CancellationToken::new(), failures: 0 };
+        let state = State { servers, term: CancellationToken::new(), failures: 0, dialer: Dialer::Tcp };
         (!state.servers.is_empty()).then(|| Self(Arc::new(Mutex::new(state))))
     }
 
@@ -125,6 +144,9 @@ impl ApiServers {
     /// How long connecting may take now, TLS included.
     pub(crate) fn connect_timeout(&self) -> Duration {
         let state = self.0.lock();
+        if let Dialer::Uplink(_) = state.dialer {
+            return CONNECT_TIMEOUT_UPLINK;
+        }
         if state.servers.len() == 1 {
             return CONNECT_TIMEOUT_MAX;
         }

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_uplink::Dialer;
 use futures::future::BoxFuture;
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, StatusCode, Uri};
@@ -17,7 +18,6 @@ use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::Body;
 use rustls::pki_types::ServerName;
@@ -35,7 +35,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long a server may take to begin an answer. It ends requests itself after 60 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
-type HttpClient = Client<Bounded<HttpsConnector<HttpConnector>>, Body>;
+type HttpClient = Client<Bounded<HttpsConnector<Dialer>>, Body>;
 
 /// Sends requests to the API servers of one cluster. Clones share connections.
 #[derive(Clone)]
@@ -52,26 +52,22 @@ impl Failover {
         mut tls: rustls::ClientConfig,
         server_name: Option<ServerName<'static>>,
     ) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_keepalive(Some(PING_INTERVAL));
-        tcp.set_keepalive_interval(Some(PING_INTERVAL));
-        tcp.set_keepalive_retries(Some(2));
-        tcp.set_tcp_user_timeout(Some(PING_INTERVAL + PING_TIMEOUT));
+        let dialer = servers.dialer();
+        // An uplink has a heartbeat of its own, for all that it carries.
+        let ping_interval = matches!(dialer, Dialer::Tcp).then_some(PING_INTERVAL);
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let names: Arc<dyn ResolveServerName + Send + Sync> = match server_name {
             Some(name) => Arc::new(FixedServerNameResolver::new(name)),
             None => Arc::new(DefaultServerNameResolver::default()),
         };
-        let inner = HttpsConnector::new(tcp, tls, false, names);
+        let inner = HttpsConnector::new(dialer, tls, false, names);
         let connector = Bounded { inner, servers: servers.clone() };
         // Each of hyper's clients has one HTTP/2 connection to a server.
         let connections = Connections::new(move || {
             Client::builder(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
-                .http2_keep_alive_interval(PING_INTERVAL)
+                .http2_keep_alive_interval(ping_interval)
                 .http2_keep_alive_timeout(PING_TIMEOUT)
                 .build(connector.clone())
         });

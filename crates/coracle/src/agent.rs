@@ -13,6 +13,7 @@ use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::{Egress, Fabric, NodePortStates, TunnelConfig};
 use coracle_pki::tls::Terms;
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
+use coracle_uplink::Uplink;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -29,8 +30,12 @@ pub(crate) const CLUSTER_DOMAIN: &str = "cluster.local";
 pub struct AgentConfig {
     /// Name of the Node.
     pub node_name: String,
-    /// The node's address: node ports, node API and tunnels listen there.
+    /// The node's address: node ports listen there.
     pub node_ip: IpAddr,
+    /// Whether the node API and tunnels listen there. Without that the node is reached only through `uplink`.
+    pub listens: bool,
+    /// Its way to the masters, and through them to other nodes; none for a kubelet of any Kubernetes.
+    pub uplink: Option<Uplink>,
     /// The node's own directory; made where it is not there.
     pub dir: PathBuf,
     /// Drive this CRI socket instead of the built-in runtime.
@@ -116,13 +121,17 @@ impl Agent {
                         identity: &config.identity,
                         ca_pem: &config.ca_pem,
                         servers: &config.servers,
+                        listens: config.listens,
+                        uplink: config.uplink.as_ref(),
                     }),
                 };
                 (runtime.socket(), Some(runtime.start(images, &mut runtime_tasks, &runtime_stop)?))
             }
         };
         let (fabric, runtime) = own.unzip();
-        let tunnel_address = fabric.as_ref().and_then(Fabric::tunnel_address).map(|a| a.to_string());
+        // Also where it is empty: the Node may have one from an earlier run.
+        let tunnel_address =
+            fabric.as_ref().map(|own| own.tunnel_address().map(|at| at.to_string()).unwrap_or_default());
         let network = fabric.clone().map_or_else(|| Network::behind(&socket), Network::in_process);
         let gateway = gateway(&config, &clients, network)?;
         let metrics = gateway.handle();
@@ -232,6 +241,9 @@ pub(crate) struct Joined<'a> {
     pub(crate) ca_pem: &'a str,
     /// The masters.
     pub(crate) servers: &'a ApiServers,
+    /// Whether other nodes can dial this one.
+    pub(crate) listens: bool,
+    pub(crate) uplink: Option<&'a Uplink>,
 }
 
 impl RuntimeConfig<'_> {
@@ -253,7 +265,8 @@ impl RuntimeConfig<'_> {
         let client = |to: Joined<'_>| tls::client_as(Some(&to.identity.client), to.ca_pem);
         let tunnel = |to: Joined<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
-                listen: SocketAddr::new(self.node_ip, 0),
+                listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
+                uplink: to.uplink.cloned(),
                 server: Arc::new(tls::mutual_server_as(&to.identity.serving, to.ca_pem)?),
                 client: Arc::new(client(to)?),
             })
@@ -270,7 +283,7 @@ impl RuntimeConfig<'_> {
 
         if let Some(to) = self.joined {
             let masters = to.servers.clone();
-            images.join(client(to)?, move || masters.urls());
+            images.join(masters.dialer(), client(to)?, move || masters.urls());
         }
         let runtime = coracle_runtime::Config {
             socket: self.socket(),
@@ -313,6 +326,8 @@ fn kubelet_config(
         state_dir: config.dir.join("kubelet"),
         log_dir: config.dir.join("logs"),
         tunnel_address,
+        node_api_port: config.listens.then_some(0),
+        uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &Terms::default())?),
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![coracle_apiserver::name_server_ip(SERVICE_CIDR).into()],

@@ -341,6 +341,8 @@ impl Cluster {
         let identity = renewals.made(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
         let config = AgentConfig {
             node_ip,
+            listens: true,
+            uplink: Some(self.server().api().hub().attach(&node_name)),
             dir: self.dir.path().join(&node_name),
             runtime_endpoint: None,
             identity: NodeIdentity { client: identity.clone(), serving: identity },

@@ -84,7 +84,7 @@ pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf 
 pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) = of_kubeconfig(kubeconfig)
         .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
-    puller.join(tls, move || vec![url.clone()]);
+    puller.join(Default::default(), tls, move || vec![url.clone()]);
     Ok(credentials)
 }
 

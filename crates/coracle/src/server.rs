@@ -3,7 +3,7 @@
 //! Order of start: keys, store, API server, then what needs it. Order of stop is the reverse,
 //! so that nothing writes to what is gone; the store is flushed last.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,12 +11,15 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
-use coracle_apiserver::config::{Authentication, COMPACT_EVERY, Encryption, FrontProxy, TOKEN_ISSUER};
+use coracle_apiserver::config::{
+    Authentication, COMPACT_EVERY, Encryption, FrontProxy, Kubelets, TOKEN_ISSUER,
+};
 use coracle_client::Informers;
 use coracle_client::leader::{Durations, Elector};
 use coracle_controllers::{Signing, TokenSigner};
 use coracle_pki::tokens::{self, LegacyClaims};
 use coracle_pki::{CertRequest, Credential, Kubeconfig, Pki, Usage, kubeconfig, tls};
+use coracle_uplink::Hub;
 use ipnet::Ipv4Net;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +29,7 @@ use crate::console::Console;
 use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
+use crate::heartbeats::Heartbeats;
 use crate::masters::{Admission, Masters, Membership, claim_fabric_ip};
 use crate::overrides::Overrides;
 use crate::policies::Policies;
@@ -213,6 +217,9 @@ impl Server {
         let watcher = Arc::new(coracle_client::in_process(api.router(), manager(), &agent("informers")));
         returns.connect(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
+        let clock = config.test_tools.as_ref().map(|tools| tools.clock.clone()).unwrap_or_default();
+        let heartbeats = Heartbeats { api: api.clone(), informers: informers.clone(), clock };
+        tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
         let mut server = Self {
             admission,
             console,
@@ -503,6 +510,7 @@ fn api_config(
         "kubernetes.default.svc",
         "kubernetes.default.svc.cluster.local",
         "127.0.0.1",
+        "::1",
         "10.0.0.1",
     ]
     .map(str::to_owned)
@@ -525,13 +533,15 @@ fn api_config(
     let kubelet_tls = Arc::new(tls::client_as(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
     let overrides = &config.overrides;
+    let mut tls = tls::server_as(&shown, Some(pki.ca_pem()), &config.security.tls())?;
+    tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
     let mut api = coracle_apiserver::Config {
         listen: config.listen,
-        tls: Arc::new(tls::server_as(&shown, Some(pki.ca_pem()), &config.security.tls())?),
+        tls: Arc::new(tls),
         ca_pem: pki.ca_pem().to_owned(),
         token_signer: pki.token_signer(TOKEN_ISSUER)?,
         token_verifier: pki.token_verifier(TOKEN_ISSUER)?,
-        kubelet_tls,
+        kubelets: Kubelets { hub: Hub::new((*kubelet_tls).clone()), tls: kubelet_tls },
         front_proxy: FrontProxy { ca_pem: pki.front_proxy_ca_pem().to_owned(), identity: front_proxy },
         master_fabric_ip: fabric_ip,
         advertise_address: config.advertise(),
@@ -583,6 +593,7 @@ pub fn kubeconfig_text(ca_pem: &str, url: &str, credential: &Credential, user: &
 fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
         other => other,
     };
     SocketAddr::new(ip, address.port())

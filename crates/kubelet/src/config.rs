@@ -32,8 +32,11 @@ pub struct Config {
     pub node_name: String,
     /// The node's address: its InternalIP, and where the node API listens.
     pub node_ip: IpAddr,
-    /// Port of the node API; 0 to have one chosen.
-    pub node_api_port: u16,
+    /// Port of the node API; 0 to have one chosen, `None` to open none.
+    pub node_api_port: Option<u16>,
+    /// The node's connection to a master. The node API is served through it too, and while it lives that master
+    /// renews the node's Lease.
+    pub uplink: Option<coracle_uplink::Uplink>,
     /// TLS of the node API. Client certificates must be verified against the cluster's
     /// authority but may be absent.
     pub tls: Arc<ServerConfig>,
@@ -50,7 +53,7 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
     pub log_dir: PathBuf,
-    /// Where the node's network accepts tunnels, for the Node's annotation.
+    /// Where the node's network accepts tunnels, for the Node's annotation; empty where it opens no port.
     pub tunnel_address: Option<String>,
     /// DNS suffix of the cluster.
     pub cluster_domain: String,
@@ -162,7 +165,8 @@ impl Default for Config {
         Self {
             node_name: "localhost".to_owned(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
-            node_api_port: 0,
+            node_api_port: Some(0),
+            uplink: None,
             tls: Arc::new(without_certificate()),
             runtime_endpoint: PathBuf::from("runtime.sock"),
             runtime: None,
@@ -219,7 +223,7 @@ impl Config {
             "kind": "KubeletConfiguration",
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "address": self.node_ip,
-            "port": self.node_api_port,
+            "port": self.node_api_port.unwrap_or(0),
             "staticPodPath": static_pods,
             "clusterDomain": self.cluster_domain,
             "clusterDNS": self.cluster_dns,

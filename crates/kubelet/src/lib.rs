@@ -85,4 +85,5 @@ pub use fake::{FAKE_NODES_MAX, FakeNodes};
 pub use fake_spec::{FakeSpec, InvalidSpec, NodeGroup};
 pub use image_pulls::ImagePulls;
 pub use informers::NodeInformers;
+pub use node::renew_lease;
 pub use service::{Handle, Service};

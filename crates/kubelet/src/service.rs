@@ -85,10 +85,13 @@ impl Service {
 
 /// What this future holds, thousands of fake nodes hold: so what only a machine needs is boxed.
 async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
-    let address = SocketAddr::new(service.config.node_ip, service.config.node_api_port);
-    let server =
-        if service.config.has_machine() { Some(Box::pin(Server::bind(address)).await?) } else { None };
-    let address = server.as_ref().map_or(address, Server::address);
+    let server = if service.config.has_machine() {
+        Some(Box::pin(Server::bind(&service.config)).await?)
+    } else {
+        None
+    };
+    let port = server.as_ref().map_or(service.config.node_api_port.unwrap_or(0), Server::port);
+    let address = SocketAddr::new(service.config.node_ip, port);
 
     // The parts go on while pods are given the time to end, and no longer than this future.
     let stop = CancellationToken::new();

@@ -146,10 +146,10 @@ impl Fabric {
     pub fn new(config: Config) -> Result<Self, Error> {
         let runtime = Handle::try_current().map_err(|_| Error::NoRuntime)?;
         let stop = CancellationToken::new();
-        let listener = config.tunnel.as_ref().map(|tunnel| Tunnels::bind(tunnel.listen));
+        let listener = config.tunnel.as_ref().and_then(|tunnel| tunnel.listen).map(Tunnels::bind);
         let listener = listener.transpose()?;
         let inner = Arc::new_cyclic(|fabric: &Weak<Inner>| {
-            let tunnels = config.tunnel.as_ref().zip(listener).map(|(tunnel, listener)| {
+            let tunnels = config.tunnel.as_ref().map(|tunnel| {
                 let fabric = fabric.clone();
                 let receive = move |peer, stream| {
                     tokio::spawn(incoming::receive(fabric.clone(), peer, stream));
@@ -199,9 +199,9 @@ impl Fabric {
         served
     }
 
-    /// Where other nodes reach this one, if it has a tunnel.
+    /// Where other nodes reach this one, if it has a port for tunnels.
     pub fn tunnel_address(&self) -> Option<SocketAddr> {
-        self.inner.tunnels.as_ref().map(|tunnels| tunnels.address())
+        self.inner.tunnels.as_ref().and_then(|tunnels| tunnels.address())
     }
 
     /// Sets the range that pod addresses come from; attached pods keep theirs.
@@ -241,7 +241,7 @@ impl Fabric {
         inner.routes.store(Arc::clone(&routes));
         inner.syncs.send_replace(routes.generation);
         if let Some(tunnels) = &inner.tunnels {
-            tunnels.forget_others(&routes);
+            tunnels.follow(&routes);
         }
         let mut problems = routes.foreign_node_ports.clone();
         problems.extend(inner.node_ports.reconcile(self, &routes));

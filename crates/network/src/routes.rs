@@ -59,7 +59,7 @@ pub(crate) struct LocalNode<'a> {
 }
 
 /// Another node, or this one.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct NodeRoute {
     pub(crate) name: String,
     /// `host:port` of its tunnel; empty where it has none.

@@ -24,6 +24,8 @@ use load_balancer::LoadBalancer;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
+/// Annotation of a Node whose kubelet is reached through the connection that it has dialled to a master.
+pub const UPLINK: &str = "network.coracle.dev/uplink";
 /// On the `default/kubernetes` EndpointSlice: the sockets of the host network, `ip:port` with
 /// commas between, that its addresses lead to, in their order.
 pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";

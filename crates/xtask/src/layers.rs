@@ -23,11 +23,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-pki", &[]),
     ("coracle-acme", &["coracle-pki"]),
     ("coracle-cri", &[]),
-    ("coracle-images", &["coracle-pki"]),
+    ("coracle-uplink", &[]),
+    ("coracle-images", &["coracle-pki", "coracle-uplink"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
     ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
-    ("coracle-network", &["coracle-cri"]),
-    ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan"]),
+    ("coracle-network", &["coracle-cri", "coracle-uplink"]),
+    ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-uplink"]),
     (
         "coracle-apiserver",
         &[
@@ -39,6 +40,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-clock",
             "coracle-gather",
             "coracle-cri",
+            "coracle-uplink",
         ],
     ),
     (
@@ -48,7 +50,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-scheduler", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-client"]),
     (
         "coracle-kubelet",
-        &["coracle-api", "coracle-clock", "coracle-plan", "coracle-client", "coracle-cri", "coracle-pki"],
+        &[
+            "coracle-api",
+            "coracle-clock",
+            "coracle-plan",
+            "coracle-client",
+            "coracle-cri",
+            "coracle-pki",
+            "coracle-uplink",
+        ],
     ),
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
     ("coracle-gateway", &["coracle-plan", "coracle-client", "coracle-cri", "coracle-network", "coracle-pki"]),

@@ -2,28 +2,21 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
+use coracle_uplink::{Dialed, Io};
 use futures::future::BoxFuture;
 use http::Uri;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::Service;
 
 use super::{ConnectError, Directory, Server, ServerAuth, ServerLocation, kubelet};
-
-/// Bytes that go both ways.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Opens a connection to a place.
 ///
@@ -70,8 +63,8 @@ pub(super) async fn pod_connection(
     address: IpAddr,
     port: u16,
 ) -> Result<Box<dyn Io>, ConnectError> {
-    let (tls, kubelet) = directory.kubelet(node)?;
-    let stream = kubelet::connect(tls, &kubelet, &format!("/connect/{address}/{port}")).await?;
+    let (kubelets, kubelet) = directory.kubelet(node)?;
+    let stream = kubelet::connect(kubelets, &kubelet, &format!("/connect/{address}/{port}")).await?;
     Ok(Box::new(stream))
 }
 
@@ -107,7 +100,7 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Wire>;
+    type Response = TokioIo<Dialed>;
     type Error = io::Error;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
@@ -122,44 +115,7 @@ impl Service<Uri> for Connector {
             // As text: of the client's error the innermost cause is shown, and this one says more than its own.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
             let stream = TlsConnector::from(this.tls).connect(this.name, stream).await?;
-            Ok(TokioIo::new(Wire(Box::new(stream))))
+            Ok(TokioIo::new(Dialed(Box::new(stream))))
         })
-    }
-}
-
-/// A connection as hyper's client wants it.
-pub(super) struct Wire(Box<dyn Io>);
-
-impl Connection for Wire {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl AsyncRead for Wire {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Wire {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, data)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

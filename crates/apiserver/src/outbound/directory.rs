@@ -20,7 +20,7 @@ const SLICES: &str = "discovery.k8s.io";
 pub(crate) struct Directory {
     lister: Lister,
     /// How kubelets are spoken to; without it no pod is reached.
-    kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+    kubelets: Option<kubelet::Kubelets>,
     /// How extension servers know this server.
     pub(super) front_proxy: Option<Arc<Identity>>,
 }
@@ -54,18 +54,18 @@ impl Directory {
     /// A view of what `lister` reads.
     pub(crate) fn new(
         lister: Lister,
-        kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+        kubelets: Option<kubelet::Kubelets>,
         front_proxy: Option<Arc<Identity>>,
     ) -> Self {
-        Self { lister, kubelet_tls, front_proxy }
+        Self { lister, kubelets, front_proxy }
     }
 
     /// How kubelets are spoken to.
     ///
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
-    pub(super) fn kubelet_tls(&self) -> Result<&Arc<rustls::ClientConfig>, kubelet::Error> {
-        self.kubelet_tls.as_ref().ok_or(kubelet::Error::NotConfigured)
+    pub(super) fn kubelets(&self) -> Result<&kubelet::Kubelets, kubelet::Error> {
+        self.kubelets.as_ref().ok_or(kubelet::Error::NotConfigured)
     }
 
     /// How the kubelet of a node is spoken to, and where it listens.
@@ -75,8 +75,8 @@ impl Directory {
     pub(super) fn kubelet(
         &self,
         node: &Value,
-    ) -> Result<(&Arc<rustls::ClientConfig>, kubelet::Endpoint), kubelet::Error> {
-        Ok((self.kubelet_tls()?, kubelet::Endpoint::of(node)?))
+    ) -> Result<(&kubelet::Kubelets, kubelet::Endpoint), kubelet::Error> {
+        Ok((self.kubelets()?, kubelet::Endpoint::of(node)?))
     }
 
     async fn list(&self, group: &str, plural: &str, scope: KeyScope) -> Result<Vec<Value>, Status> {

@@ -2,6 +2,7 @@
 //!
 //! A kubelet is believed by its node's name, which its certificate holds, wherever the node's
 //! status says that it listens: addresses change, and a node must not pass for another.
+//! A node that has dialled a master is reached through that connection.
 //! Each question is a connection of its own: logs are rare and long, and a stream into the pods'
 //! network takes one whole. Owns nothing.
 
@@ -13,6 +14,8 @@ use std::time::Duration;
 use axum::body::Body;
 use coracle_api::meta;
 use coracle_api::status::Status;
+use coracle_plan::services::UPLINK;
+use coracle_uplink::{BoxIo, Hub, Port};
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -29,6 +32,8 @@ use tokio_rustls::client::TlsStream;
 /// How long a kubelet may take to accept a connection and start its answer. Beyond it: 500,
 /// as for a kubelet that is not there.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for one with an uplink, which may be slow and lose packets.
+const UPLINK_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most bytes of a kubelet's error text that are passed on; the rest is not read.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
@@ -50,8 +55,10 @@ pub(crate) enum Error {
     Request(#[from] http::Error),
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    #[error("no answer within {} s", ANSWER_TIMEOUT.as_secs())]
-    Timeout,
+    #[error("no answer within {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error(transparent)]
+    Uplink(#[from] coracle_uplink::Error),
     /// Its node tells no address, or it gives no stream.
     #[error(transparent)]
     Refused(#[from] Status),
@@ -76,12 +83,23 @@ pub(crate) enum ReadError {
     Timeout,
 }
 
+/// How this server gets to kubelets.
+#[derive(Debug, Clone)]
+pub struct Kubelets {
+    /// How it proves itself to them, and which it believes.
+    pub tls: Arc<rustls::ClientConfig>,
+    /// The connections that nodes dial to this server, which chooses [`coracle_uplink::ALPN`] for them.
+    pub hub: Hub,
+}
+
 /// Where a kubelet listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     node: String,
     address: IpAddr,
+    /// 0 where the node opens none.
     port: u16,
+    has_uplink: bool,
 }
 
 impl Endpoint {
@@ -100,9 +118,12 @@ impl Endpoint {
             .pointer("/status/daemonEndpoints/kubeletEndpoint/Port")
             .and_then(Value::as_u64)
             .and_then(|port| u16::try_from(port).ok())
-            .filter(|port| *port != 0);
-        match (address, port) {
-            (Some(address), Some(port)) => Ok(Self { node: meta::name(node).to_owned(), address, port }),
+            .unwrap_or(0);
+        let has_uplink = node.pointer("/metadata/annotations").is_some_and(|all| all.get(UPLINK).is_some());
+        match address {
+            Some(address) if has_uplink || port != 0 => {
+                Ok(Self { node: meta::name(node).to_owned(), address, port, has_uplink })
+            }
             _ => Err(Status::internal(format_args!(
                 "node {:?} tells no address of its kubelet",
                 meta::name(node)
@@ -111,7 +132,10 @@ impl Endpoint {
     }
 
     fn authority(&self) -> String {
-        std::net::SocketAddr::new(self.address, self.port).to_string()
+        match self.port {
+            0 => self.node.clone(),
+            port => std::net::SocketAddr::new(self.address, port).to_string(),
+        }
     }
 }
 
@@ -120,13 +144,13 @@ impl Endpoint {
 /// # Errors
 /// 500 when the kubelet cannot be reached or believed.
 pub(crate) async fn get(
-    tls: &Arc<rustls::ClientConfig>,
+    kubelets: &Kubelets,
     endpoint: &Endpoint,
     path: &str,
 ) -> Result<Response<Incoming>, Status> {
     let failed =
         |why: Error| Status::internal(format_args!("Get \"https://{}{path}\": {why}", endpoint.authority()));
-    ask(tls, endpoint, Request::get(path)).await.map_err(failed)
+    ask(kubelets, endpoint, Request::get(path)).await.map_err(failed)
 }
 
 /// The object that a GET is answered with; of a longer answer than `bytes_max` nothing is made.
@@ -134,12 +158,12 @@ pub(crate) async fn get(
 /// # Errors
 /// Why there is none.
 pub(super) async fn read(
-    tls: &Arc<rustls::ClientConfig>,
+    kubelets: &Kubelets,
     endpoint: &Endpoint,
     path: &str,
     bytes_max: usize,
 ) -> Result<Value, ReadError> {
-    let answer = get(tls, endpoint, path).await?;
+    let answer = get(kubelets, endpoint, path).await?;
     let code = answer.status();
     let body = Limited::new(answer.into_body(), bytes_max).collect().await.map_err(ReadError::Body)?;
     if !code.is_success() {
@@ -153,12 +177,12 @@ pub(super) async fn read(
 /// # Errors
 /// 500 when the kubelet cannot be reached or believed.
 pub(crate) async fn send(
-    tls: &Arc<rustls::ClientConfig>,
+    kubelets: &Kubelets,
     endpoint: &Endpoint,
     request: http::request::Builder,
 ) -> Result<Response<Incoming>, Status> {
     let failed = |why: Error| Status::internal(format_args!("error dialing backend: {why}"));
-    ask(tls, endpoint, request).await.map_err(failed)
+    ask(kubelets, endpoint, request).await.map_err(failed)
 }
 
 /// A stream to where `path` of the kubelet leads: an address in the pods' network.
@@ -166,12 +190,12 @@ pub(crate) async fn send(
 /// # Errors
 /// What the kubelet says, or why it cannot be asked.
 pub(crate) async fn connect(
-    tls: &Arc<rustls::ClientConfig>,
+    kubelets: &Kubelets,
     endpoint: &Endpoint,
     path: &str,
 ) -> Result<TokioIo<Upgraded>, Error> {
     let request = Request::get(path).header(CONNECTION, "Upgrade").header(UPGRADE, STREAM);
-    let answer = ask(tls, endpoint, request).await?;
+    let answer = ask(kubelets, endpoint, request).await?;
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(TokioIo::new(hyper::upgrade::on(answer).await?));
     }
@@ -182,26 +206,35 @@ pub(crate) async fn connect(
 ///
 /// # Errors
 /// Why there is none.
-pub(super) async fn open(
-    tls: &Arc<rustls::ClientConfig>,
-    endpoint: &Endpoint,
-) -> Result<TlsStream<TcpStream>, Error> {
-    let dial = |source| Error::Dial { address: endpoint.authority(), source };
-    let stream = TcpStream::connect((endpoint.address, endpoint.port)).await.map_err(dial)?;
-    stream.set_nodelay(true).map_err(dial)?;
+pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<TlsStream<BoxIo>, Error> {
+    let stream = dial(&kubelets.hub, endpoint).await?;
     let name = ServerName::try_from(endpoint.node.clone())
         .map_err(|_| Error::NodeName { node: endpoint.node.clone() })?;
-    TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(Error::Handshake)
+    TlsConnector::from(kubelets.tls.clone()).connect(name, stream).await.map_err(Error::Handshake)
+}
+
+/// Through the node's uplink where it has one: its address may be of a network that masters do not reach.
+async fn dial(hub: &Hub, endpoint: &Endpoint) -> Result<BoxIo, Error> {
+    if endpoint.has_uplink {
+        match hub.open(&endpoint.node, Port::Kubelet).await {
+            Err(coracle_uplink::Error::NotConnected { .. }) if endpoint.port != 0 => {}
+            opened => return Ok(opened?),
+        }
+    }
+    let failed = |source| Error::Dial { address: endpoint.authority(), source };
+    let stream = TcpStream::connect((endpoint.address, endpoint.port)).await.map_err(failed)?;
+    stream.set_nodelay(true).map_err(failed)?;
+    Ok(Box::new(stream))
 }
 
 /// Asks within [`ANSWER_TIMEOUT`].
 async fn ask(
-    tls: &Arc<rustls::ClientConfig>,
+    kubelets: &Kubelets,
     endpoint: &Endpoint,
     request: http::request::Builder,
 ) -> Result<Response<Incoming>, Error> {
     let asked = async {
-        let stream = TokioIo::new(open(tls, endpoint).await?);
+        let stream = TokioIo::new(open(kubelets, endpoint).await?);
         let (mut sender, connection) = http1::handshake(stream).await?;
         tokio::spawn(async move {
             // Ends with the answer's body, or when the reader of that body goes away.
@@ -212,7 +245,8 @@ async fn ask(
         let request = request.header(HOST, endpoint.authority()).body(Body::empty())?;
         Ok::<_, Error>(sender.send_request(request).await?)
     };
-    tokio::time::timeout(ANSWER_TIMEOUT, asked).await.unwrap_or(Err(Error::Timeout))
+    let limit = if endpoint.has_uplink { UPLINK_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
+    tokio::time::timeout(limit, asked).await.unwrap_or(Err(Error::Timeout(limit)))
 }
 
 /// The status of an answer that is no success.

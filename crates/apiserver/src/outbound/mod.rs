@@ -35,7 +35,7 @@ use tokio_rustls::TlsConnector;
 
 use connect::Connector;
 
-pub(crate) use connect::Io;
+pub(crate) use coracle_uplink::Io;
 pub(crate) use directory::Directory;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
@@ -182,8 +182,8 @@ impl Outbound {
     ///
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
-    pub(crate) fn kubelet_tls(&self) -> Result<&Arc<rustls::ClientConfig>, kubelet::Error> {
-        self.directory.kubelet_tls()
+    pub(crate) fn kubelets(&self) -> Result<&kubelet::Kubelets, kubelet::Error> {
+        self.directory.kubelets()
     }
 
     /// A connection to a kubelet, encrypted already.
@@ -191,8 +191,8 @@ impl Outbound {
     /// # Errors
     /// Why there is none.
     pub(crate) async fn kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
-        let (tls, endpoint) = self.directory.kubelet(node)?;
-        Ok(Box::new(kubelet::open(tls, &endpoint).await?))
+        let (kubelets, endpoint) = self.directory.kubelet(node)?;
+        Ok(Box::new(kubelet::open(kubelets, &endpoint).await?))
     }
 
     /// What a kubelet answers to a GET, as JSON.
@@ -205,8 +205,8 @@ impl Outbound {
         path: &str,
         limit: Duration,
     ) -> Result<Value, kubelet::ReadError> {
-        let (tls, endpoint) = self.directory.kubelet(node)?;
-        let asked = kubelet::read(tls, &endpoint, path, ANSWER_BYTES_MAX);
+        let (kubelets, endpoint) = self.directory.kubelet(node)?;
+        let asked = kubelet::read(kubelets, &endpoint, path, ANSWER_BYTES_MAX);
         tokio::time::timeout(limit, asked).await.unwrap_or(Err(kubelet::ReadError::Timeout))
     }
 

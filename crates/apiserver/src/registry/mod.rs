@@ -87,7 +87,7 @@ pub struct Config {
     /// Bytes of past events that one kind's watch cache keeps for watches that resume.
     pub history_bytes_per_kind: usize,
     /// How kubelets are spoken to, through which webhooks behind Services are reached.
-    pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+    pub kubelets: Option<crate::outbound::kubelet::Kubelets>,
     /// How extension servers know this server.
     pub front_proxy: Option<Arc<Identity>>,
     /// Which kinds are encrypted in the store.
@@ -120,7 +120,7 @@ impl Default for Config {
             node_ports: 30_000..=32_767,
             event_ttl_s: EVENT_TTL_S,
             history_bytes_per_kind: 4 * 1024 * 1024,
-            kubelet_tls: None,
+            kubelets: None,
             front_proxy: None,
             encryption: Encryption::default(),
             policies: None,
@@ -197,7 +197,7 @@ impl Registry {
         let lister = Lister::new(storage.clone(), index.clone());
         let services = services::Allocators::new(config.service_cidr, config.node_ports);
         let event_leases = event_ttl::EventLeases::new(config.event_ttl_s);
-        let outbound = Outbound::new(Directory::new(lister.clone(), config.kubelet_tls, config.front_proxy));
+        let outbound = Outbound::new(Directory::new(lister.clone(), config.kubelets, config.front_proxy));
         let reviewer =
             config.authorization_webhook.map(|remote| WebhookAuthorizer::new(remote, outbound.clone()));
         let authorizer =

@@ -21,6 +21,7 @@ pub use crate::audit::{AuditConfig, LogConfig};
 pub use crate::authentication::{Authentication, TokenAuthenticator};
 pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
+pub use crate::outbound::kubelet::Kubelets;
 pub use crate::registry::EVENT_TTL_S;
 pub use crate::server::router::{Access, Backend, Proof};
 pub use crate::storage::{Encryption, EncryptionError};
@@ -83,8 +84,8 @@ pub struct Config {
     pub token_signer: Signer,
     /// Believes those tokens.
     pub token_verifier: Verifier,
-    /// How this server proves itself to kubelets and which kubelets it believes.
-    pub kubelet_tls: Arc<rustls::ClientConfig>,
+    /// How this server gets to kubelets.
+    pub kubelets: Kubelets,
     /// How extension servers know this server.
     pub front_proxy: FrontProxy,
     /// Address of the masters in the cluster's network; what `default/kubernetes` points to.

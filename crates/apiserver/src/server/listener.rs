@@ -3,6 +3,8 @@
 //! One task accepts; every connection is a task of its own: TLS handshake, identity of the
 //! client certificate (already verified against the cluster's authority by rustls), then
 //! HTTP/1.1 or HTTP/2. The identity travels as a typed request extension ([`Peer`]).
+//! A connection that asks to be a node's uplink goes to the hub, and its streams to the API are served
+//! like connections.
 //! Owns the count of open connections; never looks into a request.
 
 use std::collections::HashMap;
@@ -15,8 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
+use coracle_api::user::UserInfo;
 use coracle_gather::Gather;
 use coracle_pki::tls::not_after;
+use coracle_plan::node_access::node_of;
+use coracle_uplink::{BoxIo, Caller, Hub};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -26,15 +31,13 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
-use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 
 use crate::authentication::certificate_user;
 use crate::request::Peer;
-use crate::server::config::Limits;
+use crate::server::config::{Config, Limits};
 use crate::server::router::Router;
 
 /// Pause after an accept that failed for want of file descriptors, so that the loop does
@@ -55,6 +58,8 @@ const IDLE_MAX: Duration = Duration::from_secs(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the answer to that may take before the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a TLS handshake inside an uplink may take: its node is known, and its link may be bad.
+const UPLINK_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Streams that a client may have reset before we have looked at them; beyond it the connection is
 /// closed (CVE-2023-44487, "rapid reset").
 const RESET_STREAMS_MAX: usize = 20;
@@ -65,20 +70,23 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     router: Router,
-    limits: &Limits,
+    config: &Config,
     shutdown: &CancellationToken,
 ) {
+    let (limits, tasks) = (&config.limits, TaskTracker::new());
     let connections = Arc::new(Semaphore::new(limits.connections));
     let shared = Arc::new(Shared {
         tls: TlsAcceptor::from(tls),
-        http: http(limits),
+        http: http(limits, Some(PING_INTERVAL)),
+        http_in_uplinks: http(limits, None),
+        hub: config.kubelets.hub.clone(),
+        tasks: tasks.clone(),
         router,
         handshake_timeout: limits.handshake_timeout,
         shutdown: shutdown.clone(),
         cut: CancellationToken::new(),
     });
     let clients = Clients::default();
-    let tasks = TaskTracker::new();
     let accepting = async {
         while let Ok(permit) = connections.clone().acquire_owned().await {
             match listener.accept().await {
@@ -143,6 +151,10 @@ impl Drop for OneOfClient {
 struct Shared {
     tls: TlsAcceptor,
     http: Builder<TokioExecutor>,
+    /// Without pings: an uplink has its own heartbeat, and its link may be metered.
+    http_in_uplinks: Builder<TokioExecutor>,
+    hub: Hub,
+    tasks: TaskTracker,
     router: Router,
     handshake_timeout: Duration,
     /// Finish what is under way and take no more requests.
@@ -151,7 +163,7 @@ struct Shared {
     cut: CancellationToken,
 }
 
-fn http(limits: &Limits) -> Builder<TokioExecutor> {
+fn http(limits: &Limits, ping_interval: Option<Duration>) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
     builder
@@ -162,7 +174,7 @@ fn http(limits: &Limits) -> Builder<TokioExecutor> {
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_interval(ping_interval)
         .keep_alive_timeout(PING_TIMEOUT);
     builder
 }
@@ -186,26 +198,43 @@ async fn connection(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::trace!(%address, %error, "TCP_NODELAY was refused");
     }
-    let handshake = tokio::time::timeout(shared.handshake_timeout, handshake(&shared, stream, address));
-    let stream = tokio::select! {
-        () = shared.shutdown.cancelled() => return,
-        done = handshake => match done {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => {
-                tracing::debug!(%address, %error, "TLS handshake failed");
-                return;
-            }
-            Err(_) => {
-                tracing::debug!(%address, "TLS handshake took too long");
-                return;
-            }
-        },
+    let Some(accepted) =
+        within(&shared, shared.handshake_timeout, address, handshake(&shared, stream, address)).await
+    else {
+        return;
     };
-    let tls = match &stream {
-        Either::Left(stream) => Some(stream.get_ref().1),
-        Either::Right(_) => None,
+    if accepted.protocol == Protocol::Uplink {
+        // Boxed, or every connection would have the room for it.
+        return Box::pin(serve_uplink(shared, accepted)).await;
+    }
+    serve_http(&shared, &shared.http, accepted).await;
+}
+
+async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accepted) {
+    let caller = match peer.certificate.as_deref() {
+        Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Master,
+        Some(user) if let Some(node) = node_of(&user.name, &user.groups) => Caller::Node(node.to_owned()),
+        _ => Caller::Refused("only nodes have uplinks".to_owned()),
     };
-    let peer = peer(address, tls);
+    let (for_api, address) = (Arc::clone(&shared), peer.address);
+    let api = move |stream| {
+        let shared = Arc::clone(&for_api);
+        for_api.tasks.spawn(async move {
+            let handshake = accept_tls(&shared, stream, address);
+            if let Some(accepted) = within(&shared, UPLINK_HANDSHAKE_TIMEOUT, address, handshake).await {
+                serve_http(&shared, &shared.http_in_uplinks, accepted).await;
+            }
+        });
+    };
+    shared.shutdown.run_until_cancelled(shared.hub.serve(stream, caller, api)).await;
+}
+
+async fn serve_http(
+    shared: &Shared,
+    http: &Builder<TokioExecutor>,
+    Accepted { stream, peer, protocol }: Accepted,
+) {
+    let address = peer.address;
     let router = shared.router.clone();
     let asked = Arc::new(AtomicBool::new(false));
     let has_asked = asked.clone();
@@ -216,9 +245,9 @@ async fn connection(
         let mut router = router.clone();
         async move { Ok::<_, Infallible>(router.call(request).await.unwrap_or_else(|never| match never {})) }
     });
-    let is_http2 = tls.is_some_and(|tls| tls.alpn_protocol() == Some(b"h2"));
+    let is_http2 = protocol == Protocol::Http2;
     let stream = TokioIo::new(Gather::new(stream, is_http2));
-    let serving = shared.http.serve_connection_with_upgrades(stream, service);
+    let serving = http.serve_connection_with_upgrades(stream, service);
     tokio::pin!(serving);
     let first_is_late = async {
         tokio::time::sleep(shared.handshake_timeout).await;
@@ -242,23 +271,59 @@ async fn connection(
     }
 }
 
+/// A connection whose handshake is done.
+struct Accepted {
+    stream: BoxIo,
+    peer: Peer,
+    protocol: Protocol,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Http1,
+    Http2,
+    Uplink,
+}
+
+async fn within(
+    shared: &Shared,
+    limit: Duration,
+    address: SocketAddr,
+    handshake: impl Future<Output = io::Result<Accepted>>,
+) -> Option<Accepted> {
+    let done = shared.shutdown.run_until_cancelled(tokio::time::timeout(limit, handshake)).await?;
+    let done = done.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    done.inspect_err(|error| tracing::debug!(%address, %error, "TLS handshake failed")).ok()
+}
+
 /// TLS; or plain HTTP for a browser on this machine, which would warn of the cluster's certificate. Nobody else can
 /// read what goes over loopback.
-async fn handshake(
-    shared: &Shared,
-    stream: TcpStream,
-    address: SocketAddr,
-) -> io::Result<Either<TlsStream<TcpStream>, TcpStream>> {
+async fn handshake(shared: &Shared, stream: TcpStream, address: SocketAddr) -> io::Result<Accepted> {
     let is_loopback = |address: SocketAddr| address.ip().to_canonical().is_loopback();
     if shared.router.serves_browsers() && is_loopback(address) && is_loopback(stream.local_addr()?) {
         let mut first = [0];
         stream.peek(&mut first).await?;
         // A method begins with a letter, a TLS record with its type.
         if first[0].is_ascii_uppercase() {
-            return Ok(Either::Right(stream));
+            return Ok(Accepted {
+                stream: Box::new(stream),
+                peer: peer(address, None),
+                protocol: Protocol::Http1,
+            });
         }
     }
-    shared.tls.accept(stream).await.map(Either::Left)
+    accept_tls(shared, Box::new(stream), address).await
+}
+
+async fn accept_tls(shared: &Shared, stream: BoxIo, address: SocketAddr) -> io::Result<Accepted> {
+    let stream = shared.tls.accept(stream).await?;
+    let tls = stream.get_ref().1;
+    let protocol = match tls.alpn_protocol() {
+        Some(b"h2") => Protocol::Http2,
+        Some(coracle_uplink::ALPN) => Protocol::Uplink,
+        _ => Protocol::Http1,
+    };
+    Ok(Accepted { peer: peer(address, Some(tls)), stream: Box::new(stream), protocol })
 }
 
 fn peer(address: SocketAddr, tls: Option<&rustls::ServerConnection>) -> Peer {

@@ -78,11 +78,14 @@ impl Master {
         let mut keeper = Reconciler::new(config);
         let keeping = async {
             loop {
-                match self.renew(kv, lease).await {
+                let renewed = self.renew(kv, lease).await;
+                // A full store is full at every master.
+                config.kubelets.hub.set_ready(matches!(renewed, Ok(_) | Err(Error::NoSpace)));
+                match renewed {
                     Ok(id) => lease = id,
                     Err(error) => tracing::warn!(%error, "the record of this master was not renewed"),
                 }
-                if let Err(status) = self.reconcile(kv, registry, &mut keeper).await {
+                if let Err(status) = self.reconcile(config, kv, registry, &mut keeper).await {
                     tracing::warn!(why = status.message, "the cluster's own objects are not up to date");
                 }
                 tokio::select! {
@@ -118,11 +121,14 @@ impl Master {
 
     async fn reconcile(
         &self,
+        config: &Config,
         kv: &dyn Kv,
         registry: &Registry,
         keeper: &mut Reconciler,
     ) -> Result<(), Status> {
         let masters = self.all(kv).await.map_err(Status::internal)?;
+        let others: Vec<SocketAddr> = masters.values().copied().filter(|host| *host != self.host).collect();
+        config.kubelets.hub.set_peers(&others);
         keeper.reconcile(registry, &masters).await
     }
 }

@@ -92,7 +92,7 @@ impl Service {
             registry::Config {
                 service_cidr: config.service_cidr,
                 node_ports: config.node_ports.clone(),
-                kubelet_tls: Some(config.kubelet_tls.clone()),
+                kubelets: Some(config.kubelets.clone()),
                 front_proxy: Some(config.front_proxy.identity.clone()),
                 encryption: config.encryption.clone(),
                 policies: config.policies.clone(),
@@ -152,14 +152,14 @@ impl Service {
 
         let stopping = handle.readiness.stopping();
         let serving =
-            listener::serve(listener, config.tls.clone(), handle.router.clone(), &config.limits, &stopping);
+            listener::serve(listener, config.tls.clone(), handle.router.clone(), &config, &stopping);
         let mounted = async {
             let Some(listener) = mount_listener.and_then(|listener| TcpListener::from_std(listener).ok())
             else {
                 return;
             };
             let router = handle.router.mount_only();
-            listener::serve(listener, config.tls.clone(), router, &config.limits, &stopping).await;
+            listener::serve(listener, config.tls.clone(), router, &config, &stopping).await;
         };
         tokio::join!(serving, mounted, master.keep(&config, &*kv, &registry, &shutdown), async {
             shutdown.cancelled().await;
@@ -213,6 +213,12 @@ impl Handle {
         self.router.clone()
     }
 
+    /// The uplinks that nodes have dialled to this server.
+    #[must_use]
+    pub fn hub(&self) -> &coracle_uplink::Hub {
+        &self.config.kubelets.hub
+    }
+
     /// The address that is listened on, with the port that the system chose.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
@@ -232,7 +238,7 @@ impl Handle {
         Box::pin(async move {
             let stopping = readiness.stopping();
             if stopping.run_until_cancelled(readiness.ready()).await.is_some() {
-                listener::serve(listener, tls, router, &config.limits, &stopping).await;
+                listener::serve(listener, tls, router, &config, &stopping).await;
             }
         })
     }

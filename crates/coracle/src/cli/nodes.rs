@@ -31,9 +31,10 @@ pub struct Agent {
     /// Name of the node; default: the host name.
     #[arg(long)]
     pub node_name: Option<String>,
-    /// Address of the node, for node ports, the node API and traffic between nodes.
-    #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
-    pub node_ip: IpAddr,
+    /// An address of this machine at which node ports, the gateway, the node API and tunnels listen. Without it the
+    /// agent only dials out: masters and other nodes reach it through that connection, and node ports are at 127.0.0.1.
+    #[arg(long)]
+    pub node_ip: Option<IpAddr>,
     /// Drive this CRI runtime instead of the built-in one.
     #[arg(long, value_name = "unix:///…")]
     pub container_runtime_endpoint: Option<String>,

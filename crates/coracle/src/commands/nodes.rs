@@ -1,11 +1,11 @@
 //! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::Informers;
+use coracle_client::{ApiServers, Informers};
 use coracle_pki::{Credential, Pki, tls};
+use coracle_uplink::Port;
 use kube::config::Kubeconfig;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -17,6 +17,7 @@ use crate::cli;
 use crate::datadir::DataDir;
 use crate::images::{open_images, puller, pulls};
 use crate::joining::{Membership, NodeIdentity};
+use crate::reach::Reach;
 use crate::renewals::Renewals;
 use crate::server::{agent as user_agent, kubeconfig_text};
 use crate::tasks::stop_deadline;
@@ -45,7 +46,16 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
             ),
         },
     };
-    run(dir, node_name, arguments.node_ip, endpoint, &membership, &arguments.node, Some(launch)).await
+    run(
+        dir,
+        node_name,
+        Reach::of_agent(arguments.node_ip),
+        endpoint,
+        &membership,
+        &arguments.node,
+        Some(launch),
+    )
+    .await
 }
 
 pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
@@ -54,13 +64,14 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
     let membership = given(&arguments.kubeconfig, &keys, &node_name, &[])?;
-    run(dir, node_name, arguments.node_ip, Some(endpoint), &membership, &arguments.node, None).await
+    run(dir, node_name, Reach::Port(arguments.node_ip), Some(endpoint), &membership, &arguments.node, None)
+        .await
 }
 
 async fn run(
     dir: DataDir,
     node_name: String,
-    node_ip: IpAddr,
+    reach: Reach,
     runtime_endpoint: Option<PathBuf>,
     membership: &Membership,
     arguments: &cli::NodeArgs,
@@ -71,9 +82,13 @@ async fn run(
     let mut renewals = Renewals::default();
     let identity = membership.identity(&mut renewals)?;
     let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
-    let node = coracle_client::remote_over(&membership.servers, tls, None, &user_agent("kubelet"))?;
-    let proxy = proxy_client(membership, &identity)?;
     let stop = CancellationToken::new();
+    let ports =
+        if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
+    let uplink = reach.dial(&node_name, &membership.servers, &tls, ports, &stop);
+    let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::through);
+    let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
+    let proxy = proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
     let following = api_servers::follow(
         membership.servers.clone(),
@@ -87,11 +102,13 @@ async fn run(
     let config = AgentConfig {
         dir: dir.path().join(&node_name),
         node_name,
-        node_ip,
+        node_ip: reach.node_ip(),
+        listens: reach != Reach::Uplink,
+        uplink,
         runtime_endpoint,
         identity,
         ca_pem: membership.ca_pem.clone(),
-        servers: membership.servers.clone(),
+        servers,
         image_pulls: pulls(dir.path()),
         settings,
         gateway: arguments.gateway.settings(),
@@ -113,10 +130,14 @@ async fn run(
 }
 
 /// A client of the node's proxy, which reads of all nodes, as a node itself may not.
-pub(super) fn proxy_client(membership: &Membership, identity: &NodeIdentity) -> Result<kube::Client> {
+pub(super) fn proxy_client(
+    servers: &ApiServers,
+    membership: &Membership,
+    identity: &NodeIdentity,
+) -> Result<kube::Client> {
     let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
     let agent = user_agent("proxy");
-    Ok(coracle_client::remote_as(&membership.servers, tls, "system:kube-proxy", &agent)?)
+    Ok(coracle_client::remote_as(servers, tls, "system:kube-proxy", &agent)?)
 }
 
 pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {

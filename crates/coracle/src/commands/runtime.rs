@@ -8,6 +8,7 @@ use coracle_client::{Change, Informers, api_message};
 use coracle_cri::runtime::v1 as cri;
 use coracle_pki::tls;
 use coracle_plan::services::TUNNEL_ADDRESS;
+use coracle_uplink::Port;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -21,6 +22,7 @@ use crate::api_servers;
 use crate::cli::RuntimeAlone;
 use crate::datadir::DataDir;
 use crate::images::{open_images, puller};
+use crate::reach::Reach;
 use crate::renewals::Renewals;
 use crate::server::agent;
 use crate::tasks::Tasks;
@@ -40,7 +42,10 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         Some(kubeconfig) => {
             let membership = given(kubeconfig, &keys, &node_name, &[])?;
             let identity = membership.identity(&mut renewals)?;
-            Some((membership, identity))
+            let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
+            let reach = Reach::UplinkAndPort(arguments.node_ip);
+            let uplink = reach.dial(&node_name, &membership.servers, &tls, &[Port::Network], &stop);
+            Some((membership, identity, uplink))
         }
         None => None,
     };
@@ -51,10 +56,12 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         shares_host: arguments.allow_host_network,
         exposed_host_ports: &arguments.expose_host_ports,
         allow_privileged: arguments.allow_host_path,
-        joined: joined.as_ref().map(|(membership, identity)| Joined {
+        joined: joined.as_ref().map(|(membership, identity, uplink)| Joined {
             identity,
             ca_pem: &membership.ca_pem,
             servers: &membership.servers,
+            listens: true,
+            uplink: uplink.as_ref(),
         }),
     };
     let images = puller(open_images(Some(&dir.path().join("images")))?, dir.path());
@@ -66,11 +73,12 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         services.runtime.update_runtime_config(tonic::Request::new(request)).await.context("--pod-cidr")?;
     }
     let socket = runtime.socket();
-    if let (Some((membership, identity)), Some(address)) = (&joined, fabric.tunnel_address()) {
+    if let (Some((membership, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
         let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
         let client = coracle_client::remote_over(&membership.servers, tls, None, &agent("runtime"))?;
         tasks.spawn("tunnel address", advertise(client, node_name, address, stop.clone()));
-        let informers = Informers::new(proxy_client(membership, identity)?, stop.clone());
+        let informers =
+            Informers::new(proxy_client(&membership.servers, membership, identity)?, stop.clone());
         let servers = membership.servers.clone();
         tasks.spawn("list of masters", api_servers::follow(servers, informers, keys, stop.clone()));
         tasks.spawn("renewals", renewals.run(stop.clone()));

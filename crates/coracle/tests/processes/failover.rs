@@ -49,7 +49,7 @@ pub(crate) async fn is_running(data: &Path, name: &str) {
 
 /// Runs the test `name` again in a network where it may do as it likes; whether this is that run. Nothing runs
 /// where the machine does not allow that.
-fn in_own_network(name: &str) -> bool {
+pub(crate) fn in_own_network(name: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
         return true;

@@ -8,6 +8,7 @@ mod console;
 mod controls;
 mod devices;
 mod diagnosis;
+mod edge;
 mod envtest;
 mod failover;
 mod install;

@@ -177,8 +177,13 @@ impl Puller {
 
     /// Says where images of [`CLUSTER_REGISTRY`] are: `masters` gives the URLs of the masters, in the order in
     /// which they are to be asked. The first word counts: nodes of one process share what they pull.
-    pub fn join(&self, tls: rustls::ClientConfig, masters: impl Fn() -> Vec<String> + Send + Sync + 'static) {
-        let _ = self.inner.cluster.set((Box::new(masters), Http::over(tls)));
+    pub fn join(
+        &self,
+        dialer: coracle_uplink::Dialer,
+        tls: rustls::ClientConfig,
+        masters: impl Fn() -> Vec<String> + Send + Sync + 'static,
+    ) {
+        let _ = self.inner.cluster.set((Box::new(masters), Http::dialling(dialer, tls)));
     }
 
     /// The store that images are pulled into.

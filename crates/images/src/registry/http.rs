@@ -2,14 +2,13 @@
 //! names one (`HTTPS_PROXY`, `NO_PROXY` and their kin, for `https` alone), and redirects.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
+use coracle_uplink::Dialer;
 use http::header::{AUTHORIZATION, HOST, LOCATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use http_body_util::combinators::BoxBody;
@@ -17,26 +16,17 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::proxy::matcher::Matcher;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::net::TcpStream;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio_util::io::ReaderStream;
-use tower::Service;
 
 use super::hosts::Trust;
 
-/// How long connecting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a server may take to begin its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused connection is kept.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Redirects that are followed for one request.
 const REDIRECTS_MAX: usize = 5;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// What a request carries; it can be sent more than once.
 #[derive(Clone, Debug)]
@@ -65,7 +55,7 @@ impl Payload {
 
 /// Sends requests to servers that one trust is for. Clones share connections.
 #[derive(Clone)]
-pub(crate) struct Http(Client<HttpsConnector<Connector>, BoxBody<Bytes, io::Error>>);
+pub(crate) struct Http(Client<HttpsConnector<Dialer>, BoxBody<Bytes, io::Error>>);
 
 impl Http {
     /// # Errors
@@ -92,12 +82,17 @@ impl Http {
     }
 
     /// With TLS settings of the caller's.
-    pub(crate) fn over(mut config: rustls::ClientConfig) -> Self {
+    pub(crate) fn over(config: rustls::ClientConfig) -> Self {
+        Self::dialling(Dialer::Tcp, config)
+    }
+
+    /// With TLS settings and connections of the caller's.
+    pub(crate) fn dialling(dialer: Dialer, mut config: rustls::ClientConfig) -> Self {
         config.alpn_protocols.clear();
         let https = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
-        Self(builder.build(https.wrap_connector(Connector::new())))
+        Self(builder.build(https.wrap_connector(dialer)))
     }
 
     /// Sends a request and follows redirects. What authorises it stays with the host it is for.
@@ -190,46 +185,6 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
         error = source;
     }
     error.to_string()
-}
-
-/// Opens TCP connections, or tunnels through a proxy.
-#[derive(Clone)]
-pub(crate) struct Connector {
-    tcp: HttpConnector,
-    proxies: Arc<Matcher>,
-}
-
-impl Connector {
-    fn new() -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        Self { tcp, proxies: Arc::new(Matcher::from_env()) }
-    }
-}
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
-    type Error = Failure;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Failure>> + Send>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        self.tcp.poll_ready(context).map_err(Into::into)
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let proxy = self.proxies.intercept(&uri).filter(|_| uri.scheme_str() == Some("https"));
-        let mut tcp = self.tcp.clone();
-        Box::pin(async move {
-            let Some(proxy) = proxy else { return tcp.call(uri).await.map_err(Into::into) };
-            let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
-            if let Some(auth) = proxy.basic_auth() {
-                tunnel = tunnel.with_auth(auth.clone());
-            }
-            tunnel.call(uri).await.map_err(Into::into)
-        })
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The node's heartbeat: a Lease in `kube-node-lease`, renewed every ten seconds.
+//! The node's heartbeat: a Lease in `kube-node-lease`, renewed every ten seconds. While the node has an uplink, the
+//! master at its other end does that.
 
 use std::time::Duration;
 
@@ -27,10 +28,9 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
 /// goes away; of an earlier one it would be collected again and again.
 pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Receiver<String>) {
-    let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     loop {
         let owner = uid.borrow_and_update().clone();
-        let renewal = Box::pin(renew(&api, &config.node_name, &owner, config.clock.now()));
+        let renewal = Box::pin(renew_lease(client, &config.node_name, &owner, config.clock.now()));
         let pause = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
             Ok(Ok(())) => config.fake.as_ref().map_or(RENEW_PERIOD, |fake| until_beat(fake.heartbeat_origin)),
             Ok(Err(error)) => {
@@ -43,8 +43,14 @@ pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Recei
                 RETRY_PERIOD
             }
         };
+        let due = async {
+            tokio::time::sleep(pause).await;
+            if let Some(uplink) = &config.uplink {
+                Box::pin(uplink.until_connected(false)).await;
+            }
+        };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = due => {}
             Ok(()) = uid.changed() => {}
         }
     }
@@ -57,7 +63,12 @@ fn until_beat(origin: Instant) -> Duration {
     RENEW_PERIOD - Duration::from_millis(u64::try_from(since_ms).unwrap_or(0))
 }
 
-async fn renew(api: &Api<Lease>, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
+/// Renews the Lease of the Node with this name and uid, or creates it.
+///
+/// # Errors
+/// Those of the API server.
+pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
+    let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     let now = MicroTime(now);
     let patch = json!({
         "metadata": { "ownerReferences": [owner(node, uid)] },

@@ -27,6 +27,7 @@ use crate::config::Config;
 use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
+pub use lease::renew_lease;
 use object::{Health, Images};
 
 /// How often the runtime is asked how it is.
@@ -35,7 +36,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(10);
 const CHECK_LIMIT: Duration = Duration::from_secs(5);
 /// How often the list of images is refreshed.
 const IMAGES_PERIOD: Duration = Duration::from_secs(60);
-/// How often the status is written although nothing changed.
+/// How often the status is written although nothing changed. A node with an uplink never does: its link may be
+/// metered, and every other node would get the write.
 const REPORT_PERIOD: Duration = Duration::from_secs(300);
 /// The pause after a failed request: from the first to the longest.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(10));
@@ -221,7 +223,8 @@ impl NodeReporter {
             &state.images,
         );
         object::offer_extended(&mut status, node.status.as_ref());
-        let due = state.reported_at.is_none_or(|at| at.elapsed() >= REPORT_PERIOD);
+        let due =
+            state.reported_at.is_none_or(|at| self.config.uplink.is_none() && at.elapsed() >= REPORT_PERIOD);
         // The node lifecycle controller marks nodes that it has not heard of.
         let overruled = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
         if !due && !overruled && !object::differs(state.written.as_ref(), &status) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::eviction::Pressures;
-use coracle_plan::services::TUNNEL_ADDRESS;
+use coracle_plan::services::{TUNNEL_ADDRESS, UPLINK};
 use coracle_plan::storage::local_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -125,6 +125,9 @@ pub(super) fn node(config: &Config) -> Node {
     } else {
         let volumes = local_path_dir(config).to_string_lossy().into_owned();
         annotations.insert(local_path::DIRECTORY.to_owned(), volumes);
+    }
+    if config.uplink.is_some() {
+        annotations.insert(UPLINK.to_owned(), "true".to_owned());
     }
     if let Some(address) = &config.tunnel_address {
         annotations.insert(TUNNEL_ADDRESS.to_owned(), address.clone());

@@ -23,11 +23,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json};
 use coracle_plan::kubelet::ContainerPhase;
+use coracle_uplink::{BoxIo, Incoming, Port};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +44,8 @@ use crate::stats::Stats;
 const CONNECTIONS_MAX: usize = 1024;
 /// Requests at the same time on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// How long a client may take for its handshake and for the head of a request.
-const HEAD_LIMIT: Duration = Duration::from_secs(10);
+/// How long a client may take for its handshake and for the head of a request, on a bad link too.
+const HEAD_LIMIT: Duration = Duration::from_secs(30);
 /// Names that the API server shows, besides the group below.
 const API_SERVERS: [&str; 2] = ["system:apiserver-kubelet-client", "kube-apiserver-kubelet-client"];
 /// The group of administrators.
@@ -68,28 +69,42 @@ pub(crate) struct Host {
     pub(crate) stats: Arc<Stats>,
 }
 
-/// An open port of the node API.
+/// Where connections to the node API come from: a port, the uplink, or both.
 pub(crate) struct Server {
-    listener: TcpListener,
-    address: SocketAddr,
+    listener: Option<TcpListener>,
+    port: u16,
+    incoming: Option<Incoming>,
 }
 
 impl Server {
-    /// Opens the port.
-    pub(crate) async fn bind(address: SocketAddr) -> Result<Self, Error> {
+    /// Opens the port, if there is to be one.
+    pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
+        let incoming = config.uplink.as_ref().map(|uplink| uplink.listen(Port::Kubelet));
+        let Some(port) = config.node_api_port else { return Ok(Self { listener: None, port: 0, incoming }) };
+        let address = SocketAddr::new(config.node_ip, port);
         let failed = |source| Error::Listen { address, source };
         let listener = TcpListener::bind(address).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address })
+        let port = listener.local_addr().map_err(failed)?.port();
+        Ok(Self { listener: Some(listener), port, incoming })
     }
 
-    /// Where it listens.
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
+    /// The port that is open; 0 where there is none.
+    pub(crate) fn port(&self) -> u16 {
+        self.port
+    }
+
+    async fn accept(&mut self) -> std::io::Result<BoxIo> {
+        let accepted = async { Some(self.listener.as_ref()?.accept().await) };
+        let offered = async { self.incoming.as_mut()?.recv().await };
+        tokio::select! {
+            Some(accepted) = accepted => Ok(Box::new(accepted?.0)),
+            Some(stream) = offered => Ok(stream),
+            else => std::future::pending().await,
+        }
     }
 
     /// Serves until shutdown.
-    pub(crate) async fn run(self, host: Arc<Host>, shutdown: CancellationToken) {
+    pub(crate) async fn run(mut self, host: Arc<Host>, shutdown: CancellationToken) {
         let acceptor = TlsAcceptor::from(Arc::clone(&host.config.tls));
         let router = router(host);
         let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -97,8 +112,8 @@ impl Server {
             let Ok(turn) = Arc::clone(&turns).acquire_owned().await else { return };
             let stream = tokio::select! {
                 () = shutdown.cancelled() => return,
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => stream,
+                accepted = self.accept() => match accepted {
+                    Ok(stream) => stream,
                     Err(error) => {
                         tracing::warn!(%error, "the node API cannot accept a connection");
                         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -119,7 +134,7 @@ impl Server {
     }
 }
 
-async fn serve(stream: TcpStream, acceptor: TlsAcceptor, router: Router) {
+async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
     let stream = match tokio::time::timeout(HEAD_LIMIT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {

@@ -277,7 +277,7 @@ impl Fabric {
         to: SocketAddr,
     ) -> Result<Io, Error> {
         if let Some(host) = routes.host_route(&to) {
-            return self.connect_host(host, to).await;
+            return self.connect_api_server(host, from, to).await;
         }
         if to.ip() == crate::egress::HOST_ADDRESS {
             // Only for pods: an Ingress to an ExternalName must not open the port to the world.
@@ -371,6 +371,31 @@ impl Fabric {
     fn own_range_has(&self, address: IpAddr) -> bool {
         let pods = self.inner.pods.read();
         pods.addresses.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
+    }
+
+    /// Connects to the master at `host`, or to that of the uplink: the node may reach no other.
+    async fn connect_api_server(
+        &self,
+        host: SocketAddr,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> Result<Io, Error> {
+        let uplink = self.inner.tunnels.as_ref().and_then(|tunnels| tunnels.uplink());
+        let Some(uplink) = uplink.filter(|uplink| !uplink.is_local()).cloned() else {
+            return self.connect_host(host, to).await;
+        };
+        let dial = async move { tokio::time::timeout(CONNECT_TIMEOUT, uplink.open_api()).await };
+        let dialled = AbortOnDropHandle::new(self.inner.runtime.spawn(dial)).await;
+        let dialled = dialled.map_err(|_| Error::NoRuntime)?.map_err(|_| Error::TimedOut(to))?;
+        let mut server = dialled.map_err(|error| Error::Unreachable { to, why: error.to_string() })?;
+        let (near, far) = pipe::pair();
+        self.inner.runtime.spawn(async move {
+            let mut guest = Stream::new(Io::Pipe(far), to, from, None);
+            if tokio::io::copy_bidirectional(&mut guest, &mut server).await.is_err() {
+                guest.abort();
+            }
+        });
+        Ok(Io::Pipe(near))
     }
 
     /// Connects over the host's network; the guest sees `to`.

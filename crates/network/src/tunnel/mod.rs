@@ -1,33 +1,33 @@
 //! Tunnels between nodes: one mutual-TLS connection per peer carries the streams between
-//! the pods of both, whoever dialled it. It is dialled when first needed, again after a
-//! failure with growing pauses, and closed when long unused. A peer proves to be the node
+//! the pods of both, whoever dialled it. It goes straight to the peer or through the masters
+//! (`path`), and is closed when long unused. A peer proves to be the node
 //! of its name. What it may do with the streams that it opens is decided by the fabric.
 
 mod datagrams;
 mod link;
+mod path;
 mod wire;
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::io;
 use std::net::{SocketAddr, TcpListener as StdTcpListener};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use arc_swap::ArcSwap;
+use coracle_uplink::{Port, Uplink};
 use parking_lot::Mutex;
-use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::datagrams::Parcel;
 pub(crate) use self::datagrams::{DATAGRAMS, read_datagram};
 pub(crate) use self::link::LinkStream;
-use self::link::{Link, Mode};
+use self::path::{Path, Peer};
 pub(crate) use self::wire::{Header, Verdict, splice};
 use crate::error::Error;
 use crate::routes::{NodeRoute, Routes};
@@ -35,12 +35,8 @@ use crate::routes::{NodeRoute, Routes};
 /// Accepted connections whose TLS handshake is not finished; further ones wait in the
 /// kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
-/// How long a handshake, or the header of a stream, may take.
+/// How long a direct handshake, or the header of a stream, may take.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed dial, doubling up to the maximum. Connects in between fail at once
-/// with the reason of the last dial.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A silent peer is probed after this long, this often, and given up after so many misses.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,16 +47,16 @@ const KEEPALIVE_PROBES: u32 = 5;
 const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// What the common name of a node's certificate begins with.
-const NODE_NAME_PREFIX: &str = "system:node:";
 
 /// Mutual TLS between nodes. Both configurations must trust only the cluster's CA; the
 /// server's must demand a client certificate. A node's certificate has the common name
 /// `system:node:<name>`, and the node name as a DNS name for peers that dial it.
 #[derive(Clone)]
 pub struct TunnelConfig {
-    /// Where this node accepts tunnels; port 0 chooses one.
-    pub listen: SocketAddr,
+    /// Where this node accepts tunnels; port 0 chooses one. `None` opens no port.
+    pub listen: Option<SocketAddr>,
+    /// The way through the masters, to and from nodes that cannot be reached otherwise.
+    pub uplink: Option<Uplink>,
     /// For accepted connections.
     pub server: Arc<rustls::ServerConfig>,
     /// For dialled connections.
@@ -69,7 +65,7 @@ pub struct TunnelConfig {
 
 impl fmt::Debug for TunnelConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TunnelConfig({})", self.listen)
+        write!(f, "TunnelConfig({:?})", self.listen)
     }
 }
 
@@ -78,34 +74,18 @@ type Receive = dyn Fn(Arc<str>, LinkStream) + Send + Sync;
 
 /// This node's end of all tunnels.
 pub(crate) struct Tunnels {
-    address: SocketAddr,
-    listener: Mutex<Option<StdTcpListener>>,
+    address: Option<SocketAddr>,
+    listener: Mutex<Option<(StdTcpListener, SocketAddr)>>,
+    uplink: Option<Uplink>,
+    /// Where the peers say that they listen.
+    routes: ArcSwap<Routes>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    peers: Mutex<HashMap<String, Arc<Peer>>>,
+    peers: Mutex<HashMap<String, Peer>>,
     /// By node, whoever sends it the datagrams of this one.
     senders: Mutex<HashMap<String, mpsc::Sender<Parcel>>>,
     receive: Arc<Receive>,
     stop: CancellationToken,
-}
-
-/// What is known of one other node. The lock is held while dialling: one dial at a time.
-#[derive(Default)]
-struct Peer {
-    state: tokio::sync::Mutex<PeerState>,
-}
-
-#[derive(Default)]
-struct PeerState {
-    link: Option<Link>,
-    failure: Option<Failure>,
-}
-
-struct Failure {
-    address: String,
-    pause: Duration,
-    retry_at: Instant,
-    why: String,
 }
 
 impl Tunnels {
@@ -122,13 +102,15 @@ impl Tunnels {
 
     pub(crate) fn new(
         config: &TunnelConfig,
-        (listener, address): (StdTcpListener, SocketAddr),
+        listener: Option<(StdTcpListener, SocketAddr)>,
         receive: impl Fn(Arc<str>, LinkStream) + Send + Sync + 'static,
         stop: CancellationToken,
     ) -> Self {
         Self {
-            address,
-            listener: Mutex::new(Some(listener)),
+            address: listener.as_ref().map(|(_, address)| *address),
+            listener: Mutex::new(listener),
+            uplink: config.uplink.clone(),
+            routes: ArcSwap::default(),
             acceptor: TlsAcceptor::from(Arc::clone(&config.server)),
             connector: TlsConnector::from(Arc::clone(&config.client)),
             peers: Mutex::default(),
@@ -138,12 +120,17 @@ impl Tunnels {
         }
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Drops what is known of nodes that are no longer in the cluster.
-    pub(crate) fn forget_others(&self, routes: &Routes) {
+    pub(crate) fn uplink(&self) -> Option<&Uplink> {
+        self.uplink.as_ref()
+    }
+
+    /// Takes new routes, and drops what is known of nodes that are no longer in the cluster.
+    pub(crate) fn follow(&self, routes: &Arc<Routes>) {
+        self.routes.store(Arc::clone(routes));
         let nodes: HashSet<&str> = routes.nodes().map(|node| node.name.as_str()).collect();
         self.peers.lock().retain(|name, _| nodes.contains(name.as_str()));
         self.senders.lock().retain(|name, _| nodes.contains(name.as_str()));
@@ -151,22 +138,19 @@ impl Tunnels {
 
     /// Accepts peers until `shutdown`.
     pub(crate) async fn accept(self: &Arc<Self>, shutdown: &CancellationToken) -> Result<(), Error> {
-        let Some(listener) = self.listener.lock().take() else { return Ok(()) };
-        let listener = TcpListener::from_std(listener)
-            .map_err(|source| Error::Listen { address: self.address, source })?;
-        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let serve = async {
-            loop {
-                let Ok(place) = Arc::clone(&handshakes).acquire_owned().await else { return };
+        let listener = self.listener.lock().take().map(|(listener, address)| {
+            TcpListener::from_std(listener).map_err(|source| Error::Listen { address, source })
+        });
+        let listener = listener.transpose()?;
+        let direct = async {
+            let (Some(listener), handshakes) = (listener, Arc::new(Semaphore::new(HANDSHAKES_MAX))) else {
+                return;
+            };
+            while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
-                    Ok((socket, from)) => {
-                        let tunnels = Arc::clone(self);
-                        tokio::spawn(async move {
-                            if let Err(why) = tunnels.admit(socket).await {
-                                warn!(%from, why, "tunnel refused");
-                            }
-                            drop(place);
-                        });
+                    Ok((socket, _)) => {
+                        tune(&socket);
+                        tokio::spawn(Arc::clone(self).admit(Box::new(socket), Path::Direct, permit));
                     }
                     Err(error) => {
                         warn!(%error, "tunnel cannot accept");
@@ -175,7 +159,18 @@ impl Tunnels {
                 }
             }
         };
-        shutdown.run_until_cancelled(serve).await;
+        let relayed = async {
+            let (Some(uplink), handshakes) = (&self.uplink, Arc::new(Semaphore::new(HANDSHAKES_MAX))) else {
+                return;
+            };
+            let mut incoming = uplink.listen(Port::Network);
+            while let (Ok(permit), Some(stream)) =
+                (Arc::clone(&handshakes).acquire_owned().await, incoming.recv().await)
+            {
+                tokio::spawn(Arc::clone(self).admit(stream, Path::Relayed, permit));
+            }
+        };
+        shutdown.run_until_cancelled(async { tokio::join!(direct, relayed, shutdown.cancelled()) }).await;
         Ok(())
     }
 
@@ -210,91 +205,6 @@ impl Tunnels {
             }
         }
     }
-
-    /// A live link to the node, dialled if there is none.
-    async fn link(self: &Arc<Self>, node: &NodeRoute) -> Result<Link, String> {
-        let peer = Arc::clone(self.peers.lock().entry(node.name.clone()).or_default());
-        let mut state = peer.state.lock().await;
-        if let Some(link) = state.link.as_ref().filter(|link| !link.is_closed()) {
-            return Ok(link.clone());
-        }
-        let address = node.tunnel_address.as_str();
-        if address.is_empty() {
-            return Err(format!("node {} advertises no tunnel address", node.name));
-        }
-        let known = state.failure.take().filter(|failure| failure.address == address);
-        if let Some(failure) = known.as_ref().filter(|failure| Instant::now() < failure.retry_at) {
-            let why = failure.why.clone();
-            state.failure = known;
-            return Err(why);
-        }
-        match self.dial(node).await {
-            Ok(link) => {
-                state.link = Some(link.clone());
-                Ok(link)
-            }
-            Err(error) => {
-                let why = format!("cannot reach node {} at {address}: {error}", node.name);
-                let pause = known.map_or(RETRY_MIN, |known| (known.pause * 2).min(RETRY_MAX));
-                state.failure = Some(Failure {
-                    address: address.to_owned(),
-                    pause,
-                    retry_at: Instant::now() + pause,
-                    why: why.clone(),
-                });
-                Err(why)
-            }
-        }
-    }
-
-    async fn dial(self: &Arc<Self>, node: &NodeRoute) -> io::Result<Link> {
-        let name = ServerName::try_from(node.name.clone()).map_err(io::Error::other)?;
-        let connect = async {
-            let socket = TcpStream::connect(&node.tunnel_address).await?;
-            tune(&socket);
-            self.connector.connect(name, socket).await
-        };
-        let socket = tokio::time::timeout(HANDSHAKE_TIMEOUT, connect)
-            .await
-            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        let peer = node_name(socket.get_ref().1.peer_certificates())
-            .map_err(|why| io::Error::new(io::ErrorKind::PermissionDenied, why))?;
-        if peer != node.name {
-            let why = format!("it is node {peer}");
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        Ok(self.start(socket, Mode::Client, peer))
-    }
-
-    /// Takes a connection that a peer has dialled.
-    async fn admit(self: &Arc<Self>, socket: TcpStream) -> Result<(), String> {
-        tune(&socket);
-        let socket = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(socket))
-            .await
-            .map_err(|_| "the handshake took too long".to_owned())?
-            .map_err(|error| error.to_string())?;
-        let name = node_name(socket.get_ref().1.peer_certificates())?;
-        let link = self.start(socket, Mode::Server, name.clone());
-        let peer = Arc::clone(self.peers.lock().entry(name).or_default());
-        // While this node dials the same peer, its own link comes; this one then serves
-        // what the peer opens.
-        if let Ok(mut state) = peer.state.try_lock()
-            && state.link.as_ref().is_none_or(Link::is_closed)
-        {
-            state.link = Some(link);
-        }
-        Ok(())
-    }
-
-    fn start<T>(self: &Arc<Self>, socket: T, mode: Mode, peer: String) -> Link
-    where
-        T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
-    {
-        let receive = Arc::clone(&self.receive);
-        let peer: Arc<str> = peer.into();
-        let accept = move |stream| receive(Arc::clone(&peer), stream);
-        Link::start(socket, mode, accept, self.stop.clone())
-    }
 }
 
 /// Small frames must not wait for each other, and a vanished peer must be noticed.
@@ -308,21 +218,4 @@ fn tune(socket: &TcpStream) {
     let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);
     #[cfg(target_os = "linux")]
     let _ = sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS_MAX);
-}
-
-/// The node that a verified certificate speaks for.
-fn node_name(certificates: Option<&[CertificateDer<'_>]>) -> Result<String, String> {
-    let certificate = certificates.and_then(<[_]>::first).ok_or("the peer presented no certificate")?;
-    let (_, certificate) =
-        X509Certificate::from_der(certificate).map_err(|_| "the peer's certificate does not parse")?;
-    let name = certificate
-        .subject()
-        .iter_common_name()
-        .next()
-        .and_then(|name| name.as_str().ok())
-        .unwrap_or_default();
-    match name.strip_prefix(NODE_NAME_PREFIX) {
-        Some(node) if !node.is_empty() => Ok(node.to_owned()),
-        _ => Err(format!("the peer is {name:?}, not a node")),
-    }
 }

@@ -64,7 +64,8 @@ fn tunnel(ca: &Ca, common_name: &str, dns: &str) -> TunnelConfig {
         .with_single_cert(chain.clone(), key.clone_key())
         .unwrap();
     TunnelConfig {
-        listen: "127.0.0.1:0".parse().unwrap(),
+        listen: Some("127.0.0.1:0".parse().unwrap()),
+        uplink: None,
         server: Arc::new(server),
         client: Arc::new(client_config(ca, (chain, key))),
     }
@@ -83,7 +84,7 @@ fn node(ca: &Ca, name: &'static str, cidr: &'static str) -> TestNode {
 }
 
 fn node_as(tunnel: TunnelConfig, name: &'static str, cidr: &'static str) -> TestNode {
-    let mut config = Config::new(name, tunnel.listen.ip());
+    let mut config = Config::new(name, tunnel.listen.unwrap().ip());
     config.tunnel = Some(tunnel);
     config.shares_host = true;
     let fabric = Fabric::new(config).unwrap();
@@ -153,7 +154,7 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
     let mut tunnel = tunnel(&ca, "system:node:node-b", "node-b");
-    tunnel.listen = "127.0.0.7:0".parse().unwrap();
+    tunnel.listen = Some("127.0.0.7:0".parse().unwrap());
     let b = node_as(tunnel, "node-b", "10.128.64.0/18");
     introduce(1, &[&a, &b]);
     let host = b.fabric.attach(AttachSpec { shares_host: true, ..pod("host") }).unwrap();

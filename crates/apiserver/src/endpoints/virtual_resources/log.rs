@@ -35,8 +35,8 @@ pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Re
     let endpoint =
         kubelet::Endpoint::of(&loopback::get(registry, ResourcePath::core("nodes").named(node)).await?)?;
     let path = format!("/containerLogs/{namespace}/{name}/{container}{}", passed_on(&info.query));
-    let tls = registry.outbound().kubelet_tls().map_err(Status::internal)?;
-    let answer = kubelet::get(tls, &endpoint, &path).await?;
+    let kubelets = registry.outbound().kubelets().map_err(Status::internal)?;
+    let answer = kubelet::get(kubelets, &endpoint, &path).await?;
     if answer.status() != StatusCode::OK {
         return Err(kubelet::failure(answer, "pods", name).await);
     }

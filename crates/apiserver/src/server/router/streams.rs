@@ -100,7 +100,7 @@ pub(super) async fn open(
     if let Some(headers) = request.headers_mut() {
         *headers = passed_on(&parts.headers);
     }
-    let answer = kubelet::send(&config.kubelet_tls, &endpoint, request).await?;
+    let answer = kubelet::send(&config.kubelets, &endpoint, request).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         // As an object: kubectl takes a sentence with a colon in it for YAML, and shows nothing.
         return Err(kubelet::failure(answer, "pods", name).await);

@@ -1,0 +1,61 @@
+//! A master renews the Leases of the nodes whose uplinks it has, as long as their heartbeats arrive. A heartbeat
+//! costs a device's link a tenth of what a write to the API would.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use anyhow::Result;
+use coracle_api::user::UserInfo;
+use coracle_client::{Informer, Informers, api_message};
+use coracle_clock::Clock;
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::Node;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use crate::server::agent;
+
+/// Each node has its turn once in so many seconds, as if its kubelet renewed; the turns are spread evenly.
+const PERIOD_S: u64 = 10;
+/// A node that was last heard longer ago than this loses its turn.
+const HEARD_WITHIN: Duration = Duration::from_secs(15);
+/// Renewals at a time.
+const RENEWALS_MAX: usize = 32;
+
+/// The Leases of one master's nodes.
+pub(crate) struct Heartbeats {
+    pub(crate) api: coracle_apiserver::Handle,
+    pub(crate) informers: Informers,
+    pub(crate) clock: Clock,
+}
+
+impl Heartbeats {
+    /// Renews until `stop`. Does not wake before the first node has dialled.
+    pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
+        let renewing = async {
+            let (mut seconds, turns) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
+            seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            for turn in (0..PERIOD_S).cycle() {
+                seconds.tick().await;
+                let mut due = self.api.hub().kubelets(HEARD_WITHIN).await;
+                due.retain(|node| turns.hash_one(node) % PERIOD_S == turn);
+                let nodes = self.informers.get::<Node>();
+                futures::stream::iter(due)
+                    .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node))
+                    .await;
+            }
+        };
+        stop.run_until_cancelled(renewing).await;
+        Ok(())
+    }
+
+    async fn renew(&self, nodes: &Informer<Node>, name: String) {
+        // A kubelet makes its Node, and the first Lease.
+        let Some(uid) = nodes.get(None, &name).and_then(|node| node.metadata.uid.clone()) else { return };
+        let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
+        let client = coracle_client::in_process(self.api.router(), node, &agent("kubelet"));
+        if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
+            tracing::debug!(node = name, message = api_message(&error), "a node's lease cannot be renewed");
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Devices that nobody can reach: behind routers, on bad links, behind a proxy. They are used as people use them,
+//! with kubectl.
+
+mod network;
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use coracle_testkit::tool;
+use serde_json::{Value, json};
+
+use self::network::{Home, sh};
+use crate::failover::in_own_network;
+use crate::{Process, coracle, output, started};
+
+/// Longest wait. TCP doubles its pauses with each loss, so on the worst link here a request can take a minute.
+const PATIENCE: Duration = Duration::from_secs(240);
+const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
+
+fn may_run(name: &str) -> bool {
+    ["kubectl", "nsenter", "ss", "python3", "curl"].into_iter().all(|program| tool(program).is_some())
+        && in_own_network(&format!("edge::{name}"))
+}
+
+/// Tries until it works.
+fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => {
+                eprintln!("{what}: {:.1?}", began.elapsed());
+                return value;
+            }
+            Err(why) => assert!(began.elapsed() < PATIENCE, "{what}: {why}"),
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn run(command: &mut Command) -> Result<String, String> {
+    let output = command.output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn containing(text: String, part: &str) -> Result<(), String> {
+    if text.contains(part) { Ok(()) } else { Err(text) }
+}
+
+/// kubectl, for the master that keeps its state here.
+struct Kubectl(PathBuf);
+
+impl Kubectl {
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new("kubectl");
+        command.env("KUBECONFIG", self.0.join("kubeconfig")).env("KUBECACHEDIR", self.0.join("cache"));
+        command.args(line.split(' '));
+        command
+    }
+
+    fn run(&self, line: &str) -> Result<String, String> {
+        run(&mut self.command(line))
+    }
+
+    fn prints(&self, line: &str, part: &str) {
+        until(line, || containing(self.run(line)?, part));
+    }
+
+    fn apply(&self, objects: &[Value]) {
+        let path = self.0.join("objects.json");
+        std::fs::write(&path, json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string())
+            .unwrap();
+        until("apply", || run(self.command("apply --validate=false -f").arg(&path)));
+    }
+
+    /// On each node a server `web-NODE` behind a Service of that name, and a toolbox `box-NODE`.
+    fn deploy(&self, nodes: &[&str]) {
+        let module = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/prebuilt/hello.wasm");
+        output(&self.0, &["image", "push", module.to_str().unwrap(), "default/web:1"]);
+        let of_node = |(node, node_port): (&&str, u16)| {
+            let pod = |name: String, container: Value| {
+                json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
+                    "spec": {"nodeName": node, "containers": [container]}})
+            };
+            let web = format!("web-{node}");
+            let ports = json!([{"port": 80, "targetPort": 8080, "nodePort": node_port}]);
+            [
+                json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": web},
+                    "spec": {"type": "NodePort", "selector": {"app": web}, "ports": ports}}),
+                pod(web, json!({"name": "c", "image": "coracle.local/default/web:1"})),
+                pod(
+                    format!("box-{node}"),
+                    json!({"name": "c", "image": TOOLBOX, "command": ["sh", "-c", "echo begun; sleep infinity"]}),
+                ),
+            ]
+        };
+        self.apply(&nodes.iter().zip(30_001..).flat_map(of_node).collect::<Vec<_>>());
+        until("pods to be ready", || self.run("wait --for=condition=Ready pods --all --timeout=10s"));
+    }
+
+    /// A pod of one node asks the Service of another by its name. So this needs the kubelet of the first too.
+    fn fetch(&self, from: &str, to: &str) -> Result<(), String> {
+        let answer = self.run(&format!("exec box-{from} -- wget -q -T 15 -O - http://web-{to}/"))?;
+        containing(answer, &format!("web-{to}"))
+    }
+
+    fn connects(&self, from: &str, to: &str) {
+        until(&format!("{from} to reach {to}"), || self.fetch(from, to));
+    }
+
+    /// What changes when a pod is replaced, is about to be, or starts again.
+    fn pods(&self) -> String {
+        let columns = ":.metadata.uid,:.metadata.deletionTimestamp,:.status.containerStatuses[0].state,\
+            :.status.containerStatuses[0].restartCount";
+        until("pods", || self.run(&format!("get pods -o custom-columns={columns}")))
+    }
+}
+
+/// An agent on the device of a home, which has joined by `url`.
+fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
+    let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
+    agent.args(["agent", "--node-name", name, "--server", url, "--token", token]);
+    agent.env("CORACLE_DATA_DIR", dir.join(name));
+    agent
+}
+
+/// Masters at these addresses, and a token for agents.
+fn masters(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Kubectl)>, String) {
+    let first = dir.join("master-0");
+    let start = |(index, address): (usize, &&str)| {
+        let data = dir.join(format!("master-{index}"));
+        let mut server = coracle(&data, &["server", "--bind-address", address, "--port", "443"]);
+        if index > 0 {
+            server.args(["--join", first_url, "--token", &output(&first, &["token"])]);
+        }
+        (started(server, "kubeconfig: ").0, Kubectl(data))
+    };
+    (addresses.iter().enumerate().map(start).collect(), output(&first, &["token", "create", "--agent"]))
+}
+
+#[test]
+fn devices_behind_routers_are_nodes_like_others() {
+    if !may_run("devices_behind_routers_are_nodes_like_others") {
+        return;
+    }
+    sh("for host in 1 2 3 10; do ip address add 192.0.2.$host/32 dev lo; done");
+    let (dir, url) = (tempfile::tempdir().unwrap(), "https://192.0.2.1:443");
+    let mut homes = [Home::new(1), Home::new(2)];
+    let (mut masters, token) = masters(dir.path(), &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
+    let near =
+        ["agent", "--node-name", "near", "--node-ip", "192.0.2.10", "--server", url, "--token", &token];
+    let agents = [
+        coracle(&dir.path().join("near"), &near),
+        device(&homes[0], dir.path(), "a", (url, &token)),
+        // The two devices are at different masters.
+        device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
+    ];
+    let _agents = agents.map(|agent| started(agent, "node ").0);
+    let kubectl = &masters[2].1;
+    kubectl.deploy(&["a", "b", "near"]);
+    let pods = kubectl.pods();
+
+    kubelets_answer(kubectl, dir.path());
+    pods_reach_each_other(kubectl, &homes);
+    policies_hold(kubectl);
+    links_go_bad(kubectl, &mut homes);
+
+    let is_used = |host: usize| {
+        homes[0].sockets("established").iter().any(|(_, peer)| *peer == format!("192.0.2.{}:443", host + 1))
+    };
+    let used = until("the master of a", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
+    drop(masters.remove(used));
+    let kubectl = &masters[0].1;
+    kubectl.connects("a", "b");
+    kubectl.connects("b", "a");
+    assert_eq!(kubectl.pods(), pods);
+}
+
+fn kubelets_answer(kubectl: &Kubectl, dir: &Path) {
+    kubectl.prints("logs box-a", "begun");
+    kubectl.prints("exec box-b -- echo inside", "inside");
+    kubectl.prints("top pod web-a", "web-a");
+    kubectl.prints("top node b", "Mi");
+    kubectl.prints("get --raw /api/v1/namespaces/default/services/web-b:80/proxy/", "web-b");
+    kubectl.prints("get --raw /api/v1/nodes/a/proxy/healthz", "ok");
+
+    let (sent, back) = (dir.join("sent"), dir.join("back"));
+    std::fs::write(&sent, (0..1_500_000_u32).map(|at| (at % 251) as u8).collect::<Vec<_>>()).unwrap();
+    kubectl.run(&format!("cp {} box-a:/tmp/file", sent.display())).unwrap();
+    kubectl.run(&format!("cp box-a:/tmp/file {}", back.display())).unwrap();
+    assert!(std::fs::read(sent).unwrap() == std::fs::read(back).unwrap());
+
+    let _forward = started(kubectl.command("port-forward web-b 8080"), "Forwarding from");
+    containing(run(Command::new("curl").args(["-fsS", "http://127.0.0.1:8080/"])).unwrap(), "web-b").unwrap();
+}
+
+fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
+    // Masters, pods and images have all come through one connection, and no port is open.
+    for home in homes {
+        assert_eq!((home.sockets("established").len(), home.sockets("listening")), (1, Vec::new()));
+    }
+    for (from, to) in [("a", "b"), ("b", "a"), ("near", "a"), ("b", "near")] {
+        kubectl.connects(from, to);
+    }
+    let has_direct_tunnel =
+        |home: &Home| containing(format!("{:?}", home.sockets("established")), "192.0.2.10:");
+    // The first was asked through a master, and has dialled back.
+    until("direct tunnels", || homes.iter().try_for_each(has_direct_tunnel));
+
+    let curl = |url| ["-fsS", "-m", "10", url];
+    until("a node port", || {
+        containing(run(Command::new("curl").args(curl("http://192.0.2.10:30001/")))?, "web-a")
+    });
+    let own_port = || run(homes[0].device.command("curl").args(curl("http://127.0.0.1:30002/")));
+    until("a device's node port", || containing(own_port()?, "web-b"));
+    kubectl.run("exec box-a -- nc -z -w 10 kubernetes.default 443").unwrap();
+}
+
+fn policies_hold(kubectl: &Kubectl) {
+    let spec = json!({"podSelector": {"matchLabels": {"app": "web-b"}},
+        "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "box-a"}}}]}]});
+    kubectl.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "only-a"}, "spec": spec})]);
+    let asked = || {
+        run(kubectl.command("exec box-near -- sh -c").arg("wget -q -T 3 -O - http://web-b/ || echo refused"))
+    };
+    until("the policy to hold", || containing(asked()?, "refused"));
+    kubectl.connects("a", "b");
+}
+
+fn links_go_bad(kubectl: &Kubectl, homes: &mut [Home; 2]) {
+    homes.iter().for_each(Home::drop_mappings);
+    kubectl.connects("a", "b");
+    kubectl.connects("near", "a");
+
+    homes[1].change_addresses();
+    kubectl.connects("a", "b");
+    kubectl.connects("b", "near");
+
+    homes[0].delay(Duration::from_millis(400));
+    homes[0].lose(30);
+    kubectl.prints("logs box-a", "begun");
+    kubectl.connects("b", "a");
+    homes[0].delay(Duration::ZERO);
+    homes[0].lose(0);
+    kubectl.connects("a", "b");
+}
+
+/// The cluster is `coracle up`, whose own node is in the master's process.
+#[test]
+fn a_device_is_back_after_an_hour_without_its_link() {
+    if !may_run("a_device_is_back_after_an_hour_without_its_link") {
+        return;
+    }
+    sh("ip address add 192.0.2.1/32 dev lo");
+    let (dir, home) = (tempfile::tempdir().unwrap(), Home::new(1));
+    let kubectl = Kubectl(dir.path().join("master"));
+    let mut up = coracle(&kubectl.0, &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
+    up.arg("--data-dir").arg(&kubectl.0);
+    let _up = started(up, "kubeconfig: ");
+    let token = output(&kubectl.0, &["token", "create", "--agent"]);
+    let mut agent = device(&home, dir.path(), "a", ("https://192.0.2.1:6443", &token));
+    agent.arg("--autonomous");
+    let _agent = started(agent, "node ");
+    kubectl.deploy(&["a", "node-1"]);
+    kubectl.connects("a", "node-1");
+    let pods = kubectl.pods();
+
+    home.lose(100);
+    let kubeconfig = kubectl.0.join("kubeconfig");
+    let advance = |time| {
+        output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", kubeconfig.to_str().unwrap()])
+    };
+    until("the node to be missed", || {
+        advance("5m");
+        containing(kubectl.run("get node a -o jsonpath={.spec.taints}")?, "unreachable")
+    });
+    advance("1h");
+    containing(home.device.sh("curl -fsS -m 10 http://127.0.0.1:30001/"), "web-a").unwrap();
+
+    home.lose(0);
+    kubectl.connects("node-1", "a");
+    until("the node to be ready", || kubectl.run("wait --for=condition=Ready node/a --timeout=10s"));
+    assert_eq!(kubectl.pods(), pods);
+}
+
+/// The masters have only IPv6 addresses. One agent has one too, and the device has nothing but the proxy.
+#[test]
+fn masters_are_reached_over_ipv6_and_through_a_proxy() {
+    if !may_run("masters_are_reached_over_ipv6_and_through_a_proxy") {
+        return;
+    }
+    sh("for host in 1 2 10; do ip address add 2001:db8::$host/128 dev lo nodad; done");
+    let (dir, home, url) = (tempfile::tempdir().unwrap(), Home::new(1), "https://[2001:db8::1]:443");
+    let (masters, token) = masters(dir.path(), &["2001:db8::1", "2001:db8::2"], url);
+    let proxy = TcpListener::bind("198.51.1.1:3128").unwrap();
+    std::thread::spawn(move || {
+        proxy.incoming().flatten().for_each(|client| drop(std::thread::spawn(|| tunnel(client))));
+    });
+    let mut behind_proxy = device(&home, dir.path(), "a", (url, &token));
+    behind_proxy
+        .env("HTTPS_PROXY", "http://device:secret@198.51.1.1:3128")
+        .env_remove("NO_PROXY")
+        .env_remove("no_proxy");
+    let near =
+        ["agent", "--node-name", "near", "--node-ip", "2001:db8::10", "--server", url, "--token", &token];
+    let _agents =
+        [behind_proxy, coracle(&dir.path().join("near"), &near)].map(|agent| started(agent, "node ").0);
+    let kubectl = &masters[1].1;
+    kubectl.deploy(&["a", "near"]);
+    kubectl.connects("a", "near");
+    kubectl.connects("near", "a");
+}
+
+/// Serves one `CONNECT` of a client that knows the password.
+fn tunnel(client: TcpStream) -> std::io::Result<()> {
+    let mut from_client = BufReader::new(client.try_clone()?);
+    let head: Vec<String> =
+        (&mut from_client).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    if !head.iter().any(|line| line.ends_with(": Basic ZGV2aWNlOnNlY3JldA==")) {
+        return (&client).write_all(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n");
+    }
+    let server = TcpStream::connect(head[0].split(' ').nth(1).unwrap())?;
+    (&client).write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::io::copy(&mut from_client, &mut &server).and(server.shutdown(std::net::Shutdown::Write))
+        });
+        std::io::copy(&mut &server, &mut &client).and(client.shutdown(std::net::Shutdown::Write))
+    })
+}

@@ -1,0 +1,145 @@
+//! Homes with a router and a device each, as network namespaces. The test's own namespace is the internet, and has
+//! the masters.
+//!
+//! ```text
+//! device 192.168.1.2 ── router (NAT) 198.51.N.2 ── delay.py ── 198.51.N.1 the internet, 192.0.2.0/24
+//! ```
+
+use std::ffi::OsStr;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::{Process, started};
+
+/// A router lets out what its home sends, and lets in only the answers. A connection that it has forgotten is dropped
+/// without a word, as is all that is lost.
+const ROUTER_RULES: &str = "
+    table ip router {
+        chain out { type nat hook postrouting priority 100; oifname wan masquerade; }
+        chain own { type filter hook input priority 0; iifname wan drop; }
+        chain faults { type filter hook forward priority -1; }
+        chain through {
+            type filter hook forward priority 0;
+            ct mark 1 drop
+            iifname wan ct state != established drop
+        }
+    }";
+
+/// Runs a shell script in the test's own namespace.
+pub(super) fn sh(script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
+}
+
+/// A network namespace, which a process holds open.
+pub(super) struct Namespace(Process);
+
+impl Namespace {
+    fn new() -> Self {
+        let mut holder = Command::new("unshare");
+        holder.args(["-n", "sh", "-c", "ip link set lo up && echo ready && exec cat"]).stdin(Stdio::piped());
+        Self(started(holder, "ready").0)
+    }
+
+    fn pid(&self) -> u32 {
+        self.0.0.id()
+    }
+
+    /// A program that runs inside.
+    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/proc/{}/ns/net", self.pid())).arg(program);
+        command
+    }
+
+    /// What a shell script prints inside.
+    pub(super) fn sh(&self, script: &str) -> String {
+        let output = self.command("sh").args(["-ec", script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+/// A device behind a router of its own.
+pub(super) struct Home {
+    number: u8,
+    pub(super) device: Namespace,
+    router: Namespace,
+    wire: Process,
+}
+
+impl Home {
+    /// Each home needs a number of its own.
+    pub(super) fn new(n: u8) -> Self {
+        let (device, router) = (Namespace::new(), Namespace::new());
+        sh(&format!(
+            "ip link add near{n} type veth peer name isp{n}
+             ip link add far{n} type veth peer name wan netns {}
+             for link in near{n} far{n}; do ip link set $link arp off; done
+             ip address add 198.51.{n}.1/24 dev isp{n}
+             for link in near{n} far{n} isp{n}; do ip link set $link up; done",
+            router.pid()
+        ));
+        let mut wire = Command::new("python3");
+        wire.args(["-c", include_str!("delay.py"), &format!("near{n}"), &format!("far{n}")]);
+        wire.stdin(Stdio::piped());
+        let wire = started(wire, "ready").0;
+        router.sh(&format!(
+            "ip link add lan type veth peer name eth0 netns {}
+             ip address add 192.168.1.1/24 dev lan
+             ip address add 198.51.{n}.2/24 dev wan
+             ip link set lan up; ip link set wan up
+             ip route add default via 198.51.{n}.1
+             echo 1 > /proc/sys/net/ipv4/ip_forward
+             nft '{ROUTER_RULES}'",
+            device.pid()
+        ));
+        device.sh("ip address add 192.168.1.2/24 dev eth0; ip link set eth0 up; ip route add default via 192.168.1.1");
+        Self { number: n, device, router, wire }
+    }
+
+    /// The router forgets the connections that are open now, when it next sees one of their packets.
+    pub(super) fn drop_mappings(&self) {
+        let ports: Vec<String> = self.sockets("established").into_iter().map(|(own, _)| own).collect();
+        let ports: Vec<&str> = ports.iter().filter_map(|own| Some(own.rsplit_once(':')?.1)).collect();
+        let ports = ports.join(", ");
+        self.router.sh(&format!(
+            "nft 'add rule ip router faults ct original proto-src {{ {ports} }} ct mark set 1'"
+        ));
+    }
+
+    /// The router gets another address from its provider, and the device another from the router.
+    pub(super) fn change_addresses(&self) {
+        let n = self.number;
+        self.router.sh(&format!(
+            "ip address flush dev wan; ip address add 198.51.{n}.3/24 dev wan; ip route add default via 198.51.{n}.1"
+        ));
+        self.device.sh("ip address flush dev eth0; ip address add 192.168.1.3/24 dev eth0; ip route add default via 192.168.1.1");
+    }
+
+    /// From now on so many of a hundred packets are lost, in each direction.
+    pub(super) fn lose(&self, percent: u8) {
+        self.router.sh("nft flush chain ip router faults");
+        if percent > 0 {
+            self.router.sh(&format!(
+                "nft 'add rule ip router faults numgen random mod 100 <= {} drop'",
+                percent - 1
+            ));
+        }
+    }
+
+    /// From now on a round trip takes so much longer.
+    pub(super) fn delay(&mut self, round_trip: Duration) {
+        writeln!(self.wire.0.stdin.as_mut().unwrap(), "{}", round_trip.as_secs_f64() / 2.0).unwrap();
+    }
+
+    /// The device's TCP sockets in this state, but for those of its loopback: own address, and the peer's.
+    pub(super) fn sockets(&self, state: &str) -> Vec<(String, String)> {
+        let listed = self.device.sh(&format!("ss -Htn state {state}"));
+        let pairs = listed.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, _, own, peer] if !own.starts_with("127.") => Some((own.to_owned(), peer.to_owned())),
+            _ => None,
+        });
+        pairs.collect()
+    }
+}

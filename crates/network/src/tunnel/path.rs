@@ -1,0 +1,228 @@
+//! Which way the tunnel to a peer goes.
+//!
+//! The peer's own address is dialled first, and the masters' relay a moment later. Whichever of the two nodes has a
+//! relayed tunnel and knows an address of the other tries that now and then, so a node that can be reached gets a
+//! direct tunnel even to one that cannot. Streams stay on the tunnel that they began on. TLS is between the two
+//! nodes either way.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use coracle_uplink::{BoxIo, Port};
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::link::{Link, Mode};
+use super::{HANDSHAKE_TIMEOUT, Tunnels, tune};
+use crate::routes::NodeRoute;
+
+/// How long the peer's own address has before the relay is dialled beside it.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// How long a relayed handshake may take, which crosses two links that may both be bad. A connect gives up earlier,
+/// and the next one finds the tunnel.
+const RELAYED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How often the peer's own address is tried again while a relayed tunnel gets new streams.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause after a failed dial, doubling up to the maximum. Connects in between fail at once
+/// with the reason of the last dial.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// What the common name of a node's certificate begins with.
+const NODE_NAME_PREFIX: &str = "system:node:";
+
+/// The way of a tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Path {
+    Direct,
+    Relayed,
+}
+
+/// What is known of one other node.
+pub(super) type Peer = watch::Sender<PeerState>;
+
+#[derive(Default)]
+pub(super) struct PeerState {
+    link: Option<(Link, Path)>,
+    is_dialling: bool,
+    /// When its own address was last tried.
+    probed_at: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    address: String,
+    pause: Duration,
+    retry_at: Instant,
+    why: String,
+}
+
+impl PeerState {
+    fn live(&self) -> Option<&(Link, Path)> {
+        self.link.as_ref().filter(|(link, _)| !link.is_closed())
+    }
+
+    /// Whether it is time to dial: for a tunnel, or for a better one.
+    fn needs_dial(&self, address: &str, now: Instant) -> bool {
+        match self.live() {
+            _ if self.is_dialling => false,
+            Some((_, Path::Direct)) => false,
+            Some(_) => !address.is_empty() && self.probed_at.is_none_or(|at| now >= at + PROBE_INTERVAL),
+            None => self.failure.as_ref().is_none_or(|last| last.address != address || now >= last.retry_at),
+        }
+    }
+
+    fn note_failure(&mut self, address: &str, why: String) {
+        let last = self.failure.take().filter(|last| last.address == address);
+        let pause = last.map_or(RETRY_MIN, |last| (last.pause * 2).min(RETRY_MAX));
+        self.failure =
+            Some(Failure { address: address.to_owned(), pause, retry_at: Instant::now() + pause, why });
+    }
+}
+
+impl Tunnels {
+    /// A live link to the node, dialled if there is none.
+    pub(super) async fn link(self: &Arc<Self>, node: &NodeRoute) -> Result<Link, String> {
+        let peer = self.peer(&node.name);
+        self.dial_if_due(&peer, node);
+        let mut states = peer.subscribe();
+        let state = states.wait_for(|state| state.live().is_some() || !state.is_dialling).await;
+        let state = state.map_err(|error| error.to_string())?;
+        match (state.live(), &state.failure) {
+            (Some((link, _)), _) => Ok(link.clone()),
+            (None, Some(failure)) => Err(failure.why.clone()),
+            (None, None) => Err(format!("the tunnel to node {} broke", node.name)),
+        }
+    }
+
+    /// Takes a connection that a peer has dialled.
+    pub(super) async fn admit(self: Arc<Self>, socket: BoxIo, path: Path, _turn: OwnedSemaphorePermit) {
+        let admitted = within(path, async {
+            let socket = self.acceptor.accept(socket).await?;
+            Ok((node_name(socket.get_ref().1.peer_certificates())?, socket))
+        });
+        let (name, socket) = match admitted.await {
+            Ok(admitted) => admitted,
+            Err(error) => return warn!(?path, %error, "tunnel refused"),
+        };
+        self.adopt(&name, Box::new(socket), Mode::Server, path);
+        if let Some(node) = self.routes.load().nodes().find(|node| node.name == name) {
+            self.dial_if_due(&self.peer(&name), node);
+        }
+    }
+
+    fn peer(&self, name: &str) -> Peer {
+        self.peers.lock().entry(name.to_owned()).or_default().clone()
+    }
+
+    /// Dials in a task of its own, which goes on when whoever asked gives up.
+    fn dial_if_due(self: &Arc<Self>, peer: &Peer, node: &NodeRoute) {
+        let is_due = peer.send_if_modified(|state| {
+            let now = Instant::now();
+            let is_due = state.needs_dial(&node.tunnel_address, now);
+            if is_due {
+                (state.is_dialling, state.probed_at) = (true, Some(now));
+            }
+            is_due
+        });
+        if !is_due {
+            return;
+        }
+        let (tunnels, peer, node) = (Arc::clone(self), peer.clone(), node.clone());
+        tokio::spawn(async move {
+            let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
+            peer.send_modify(|state| {
+                state.is_dialling = false;
+                match dialled {
+                    Some(Err(why)) => state.note_failure(&node.tunnel_address, why),
+                    _ => state.failure = None,
+                }
+            });
+        });
+    }
+
+    async fn dial(&self, peer: &Peer, node: &NodeRoute) -> Result<(), String> {
+        let (name, address) = (&node.name, &node.tunnel_address);
+        let direct_ended = CancellationToken::new();
+        let direct = async {
+            let _ended = direct_ended.clone().drop_guard();
+            if address.is_empty() {
+                return Err(format!("node {name} advertises no tunnel address"));
+            }
+            let dialled = within(Path::Direct, async {
+                let socket = TcpStream::connect(address).await?;
+                tune(&socket);
+                self.handshake(name, Box::new(socket), Path::Direct).await
+            });
+            dialled.await.map_err(|error| format!("cannot reach node {name} at {address}: {error}"))
+        };
+        let relayed = async {
+            let uplink = self.uplink.as_ref()?;
+            direct_ended.run_until_cancelled(tokio::time::sleep(HEAD_START)).await;
+            if peer.borrow().live().is_some() {
+                return Some(Ok(()));
+            }
+            let dialled = within(Path::Relayed, async {
+                let stream = uplink.open(name, Port::Network).await.map_err(io::Error::other)?;
+                self.handshake(name, stream, Path::Relayed).await
+            });
+            Some(dialled.await)
+        };
+        match tokio::join!(direct, relayed) {
+            (Ok(()), _) | (_, Some(Ok(()))) => Ok(()),
+            (Err(direct), None) => Err(direct),
+            (Err(direct), Some(Err(relayed))) => Err(format!("{direct}; through the masters: {relayed}")),
+        }
+    }
+
+    async fn handshake(&self, name: &str, socket: BoxIo, path: Path) -> io::Result<()> {
+        let server_name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        let socket = self.connector.connect(server_name, socket).await?;
+        let peer = node_name(socket.get_ref().1.peer_certificates())?;
+        if peer != name {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("it is node {peer}")));
+        }
+        self.adopt(name, Box::new(socket), Mode::Client, path);
+        Ok(())
+    }
+
+    /// Serves a connection, and opens further streams on it unless there is a better one. Among equals the newer
+    /// is better: a peer that dials again knows that the older is dead.
+    fn adopt(&self, name: &str, socket: BoxIo, mode: Mode, path: Path) {
+        debug!(peer = name, ?path, "a tunnel is open");
+        let (receive, from) = (Arc::clone(&self.receive), Arc::<str>::from(name));
+        let link =
+            Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), self.stop.clone());
+        self.peer(name).send_modify(|state| {
+            if path == Path::Direct || !matches!(state.live(), Some((_, Path::Direct))) {
+                state.link = Some((link, path));
+            }
+        });
+    }
+}
+
+/// Bounds a handshake by the time that its path allows.
+async fn within<T>(path: Path, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let limit = if path == Path::Direct { HANDSHAKE_TIMEOUT } else { RELAYED_HANDSHAKE_TIMEOUT };
+    timeout(limit, handshake).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+/// The node that a verified certificate speaks for.
+fn node_name(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<String> {
+    let denied = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
+    let certificate = certificates.and_then(<[_]>::first);
+    let certificate = certificate.ok_or_else(|| denied("the peer presented no certificate".to_owned()))?;
+    let (_, certificate) = X509Certificate::from_der(certificate)
+        .map_err(|_| denied("the peer's certificate does not parse".to_owned()))?;
+    let mut names = certificate.subject().iter_common_name();
+    let name = names.next().and_then(|name| name.as_str().ok()).unwrap_or_default();
+    match name.strip_prefix(NODE_NAME_PREFIX) {
+        Some(node) if !node.is_empty() => Ok(node.to_owned()),
+        _ => Err(denied(format!("the peer is {name:?}, not a node"))),
+    }
+}

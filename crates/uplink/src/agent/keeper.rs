@@ -1,0 +1,219 @@
+//! Which master an uplink goes to, and when it goes to another.
+//!
+//! A connection is replaced before it is given up: while its master is silent or unready others are dialled, and
+//! the old connection stays if it recovers first. So a bad link costs no streams, and a dead one a few seconds.
+//! Every node ranks the masters by a hash of both names (rendezvous hashing), which spreads a fleet evenly.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::session::{Health, Opener, Session, handshake};
+use super::{Config, Shared, State};
+use crate::error::Error;
+use crate::wire::ALPN;
+
+/// How long a master has before the next one is dialled beside it.
+const HEAD_START: Duration = Duration::from_millis(750);
+/// How long TCP and TLS may take, and then the control stream. Enough for a link that loses a third of its packets.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause after all masters have failed, doubling up to the maximum; up to half of it is left out at random.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(8);
+/// When a master dies, its nodes spread their return over so much time for each of them, up to the maximum.
+const SPREAD_PER_UPLINK: Duration = Duration::from_millis(4);
+const SPREAD_MAX: Duration = Duration::from_secs(20);
+/// Seconds until a node that is not at its preferred master tries to go there. The time doubles after each attempt,
+/// up to the maximum: that master may never be reachable from here.
+const REBALANCE_S: Range<u64> = 60..180;
+const REBALANCE_MAX: Duration = Duration::from_secs(3600);
+/// How long masters that take no uplinks are believed not to have been upgraded.
+const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
+
+struct Keeper<'a> {
+    config: Config,
+    tls: TlsConnector,
+    shared: &'a Shared,
+}
+
+/// Keeps a connection for ever.
+pub(super) async fn keep(config: Config, shared: &Shared) {
+    let mut tls = config.tls.clone();
+    // A server that knows none of the names ends the handshake, which would look like any other failure.
+    tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
+    let keeper = Keeper { config, tls: Arc::new(tls).into(), shared };
+    let mut session = keeper.connect().await;
+    loop {
+        let (opener, uplinks) = (session.opener.clone(), session.uplinks);
+        tracing::info!(master = %opener.master, "the uplink is connected");
+        shared.state.send_replace(State::Connected(opener.clone()));
+        let (health, healths) = watch::channel(Health::Good);
+        let why = tokio::select! {
+            why = session.run(keeper.config.heartbeat, &shared.listeners, &health) => why,
+            next = keeper.replacement(&opener, healths) => {
+                session = next;
+                continue;
+            }
+        };
+        tracing::info!(master = %opener.master, why, "the uplink is lost");
+        shared.state.send_replace(State::Connecting);
+        sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
+        session = keeper.connect().await;
+    }
+}
+
+impl Keeper<'_> {
+    /// A connection to any master, however long that takes. Each new reason for failing is logged once.
+    async fn connect(&self) -> Session {
+        let (mut pause, mut logged) = (RETRY_MIN, None);
+        loop {
+            let masters = self.ranked();
+            let error = match self.dial(&masters).await {
+                Ok(session) => return session,
+                Err(error) => error,
+            };
+            let (state, wait) = match &error {
+                Error::Unsupported => (State::Unsupported(masters), UNSUPPORTED_RETRY),
+                Error::Offline { why } => (State::Offline(why.clone()), pause),
+                other => (State::Offline(other.to_string()), pause),
+            };
+            self.shared.state.send_replace(state);
+            if logged.as_ref() != Some(&error) {
+                tracing::warn!(%error, "there is no uplink");
+                logged = Some(error);
+            }
+            sleep(jittered(wait)).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    /// A connection that is better than the current one; never, if there is none.
+    async fn replacement(&self, current: &Opener, mut healths: watch::Receiver<Health>) -> Session {
+        loop {
+            let health = *healths.borrow_and_update();
+            tokio::select! {
+                next = self.improve(current, health) => return next,
+                Ok(()) = healths.changed() => {}
+            }
+        }
+    }
+
+    async fn improve(&self, current: &Opener, health: Health) -> Session {
+        let (mut pause, pause_max) = match health {
+            Health::Good => (Duration::from_secs(rand::random_range(REBALANCE_S)), REBALANCE_MAX),
+            Health::Unready => (RETRY_MAX / 4, RETRY_MAX * 4),
+            Health::Silent => (RETRY_MIN, RETRY_MAX),
+        };
+        loop {
+            sleep(jittered(pause)).await;
+            pause = (pause * 2).min(pause_max);
+            let mut masters = candidates(self.ranked(), &current.master, health);
+            if health == Health::Good && current.has_relays() {
+                // Balance is not worth anybody's terminal.
+                masters.clear();
+            }
+            // Each other master is tried alone: the first to answer may be as unready as this one.
+            let at_once = if health == Health::Silent { masters.len().max(1) } else { 1 };
+            for masters in masters.chunks(at_once) {
+                match self.dial(masters).await {
+                    Ok(next) if next.is_ready || health == Health::Silent => return next,
+                    Ok(_) => {}
+                    Err(error) => tracing::debug!(%error, "the uplink stays where it is"),
+                }
+            }
+        }
+    }
+
+    /// A connection to the first of these masters that answers; each has a head start on the next.
+    async fn dial(&self, masters: &[String]) -> Result<Session, Error> {
+        let timed_out = |master: &str| Error::Offline { why: format!("{master}: no answer in time") };
+        let attempt = async |master: &String| {
+            let socket = timeout(HANDSHAKE_TIMEOUT, handshake(master, &self.tls)).await;
+            (master.clone(), socket.unwrap_or_else(|_| Err(timed_out(master))))
+        };
+        let (mut waiting, mut attempts) = (masters.iter(), FuturesUnordered::new());
+        let mut failure = Error::Offline { why: "no master is known".to_owned() };
+        loop {
+            attempts.extend(waiting.next().map(attempt));
+            let Ok(ended) = timeout(HEAD_START, attempts.next()).await else { continue };
+            let error = match ended {
+                None => return Err(failure),
+                Some((_, Err(error))) => error,
+                Some((master, Ok(socket))) => {
+                    let begun = Session::begin(&master, socket, &self.config.ports);
+                    match timeout(HANDSHAKE_TIMEOUT, begun).await {
+                        Ok(Ok(session)) => return Ok(session),
+                        Ok(Err(error)) => error,
+                        Err(_) => timed_out(&master),
+                    }
+                }
+            };
+            // What a master has said tells more than the silence of another.
+            if matches!(failure, Error::Offline { .. }) {
+                failure = error;
+            }
+        }
+    }
+
+    fn ranked(&self) -> Vec<String> {
+        rank(&self.config.name, (self.config.masters)())
+    }
+}
+
+/// The masters in the order in which a node prefers them.
+fn rank(node: &str, mut masters: Vec<String>) -> Vec<String> {
+    masters.sort_by_cached_key(|master| {
+        let mut hasher = DefaultHasher::new();
+        (node, master).hash(&mut hasher);
+        hasher.finish()
+    });
+    masters
+}
+
+/// The masters that are worth dialling while the connection to `current` has this health.
+fn candidates(ranked: Vec<String>, current: &str, health: Health) -> Vec<String> {
+    let is_other = |master: &String| master != current;
+    match health {
+        Health::Good => ranked.into_iter().take_while(is_other).collect(),
+        Health::Unready => ranked.into_iter().filter(is_other).collect(),
+        // It may be the router that has forgotten the connection.
+        Health::Silent => ranked.into_iter().filter(is_other).chain([current.to_owned()]).collect(),
+    }
+}
+
+fn jittered(pause: Duration) -> Duration {
+    pause.mul_f32(rand::random_range(0.5..1.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn masters(names: &str) -> Vec<String> {
+        names.chars().map(String::from).collect()
+    }
+
+    #[test]
+    fn a_fleet_spreads_over_the_masters_and_a_lost_one_moves_only_its_own_nodes() {
+        let first = |node: u32, names| rank(&format!("device-{node}"), masters(names)).remove(0);
+        for master in ["a", "b", "c"] {
+            let share = (0..3000).filter(|node| first(*node, "abc") == master).count();
+            assert!((900..1100).contains(&share), "{master} has {share}");
+        }
+        assert!((0..3000).all(|node| first(node, "cab") == "c" || first(node, "ab") == first(node, "abc")));
+    }
+
+    #[test]
+    fn the_worse_a_connection_is_the_more_masters_will_do() {
+        for (health, expected) in [(Health::Good, "a"), (Health::Unready, "ac"), (Health::Silent, "acb")] {
+            assert_eq!(candidates(masters("abc"), "b", health), masters(expected), "{health:?}");
+        }
+    }
+}

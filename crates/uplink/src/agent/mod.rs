@@ -1,0 +1,201 @@
+//! The dialling end: a handle that opens and accepts streams over whichever connection there is now.
+//!
+//! `session` is one connection, and `keeper` decides when it is replaced.
+
+mod keeper;
+mod session;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use self::session::Opener;
+use crate::dialer::connect;
+use crate::error::Error;
+use crate::stream::BoxIo;
+use crate::wire::{Port, Target};
+
+/// Streams that wait for the owner of a port; further ones are closed.
+const BACKLOG_MAX: usize = 128;
+/// How long opening a stream waits for a connection that is being made.
+const CONNECTING_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long a master that takes no uplinks may take to accept a plain connection.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How an uplink is dialled.
+#[derive(Clone)]
+pub struct Config {
+    /// The node's name. It decides which master is preferred, so that a fleet spreads over all of them.
+    pub name: String,
+    /// The URLs of the masters that are known now, as `https://HOST:PORT`.
+    pub masters: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// The node's certificate, and the cluster's authority.
+    pub tls: rustls::ClientConfig,
+    /// What this process accepts streams for.
+    pub ports: Vec<Port>,
+    /// Time between heartbeats, of some 280 bytes each; at most 10 s. A link that fails without a word is noticed
+    /// after this and a few seconds more.
+    pub heartbeat: Duration,
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// The streams that others open to one port of a node.
+pub type Incoming = mpsc::Receiver<BoxIo>;
+
+/// A node's way to the masters, and through them to other nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct Uplink(Arc<Shared>);
+
+struct Shared {
+    state: watch::Sender<State>,
+    listeners: Listeners,
+}
+
+/// Who accepts the streams of each port.
+#[derive(Clone, Default)]
+pub(crate) struct Listeners(Arc<Mutex<HashMap<Port, mpsc::Sender<BoxIo>>>>);
+
+impl Listeners {
+    /// Hands a stream to the owner of its port; false where there is none, or it is behind.
+    pub(crate) fn deliver(&self, port: Port, stream: BoxIo) -> bool {
+        self.0.lock().get(&port).is_some_and(|listener| listener.try_send(stream).is_ok())
+    }
+}
+
+/// What a node in a master's own process opens streams with.
+pub(crate) type OpenLocally =
+    Arc<dyn Fn(String, Port) -> futures::future::BoxFuture<'static, Result<BoxIo, Error>> + Send + Sync>;
+
+#[derive(Clone)]
+enum State {
+    /// The first attempt, or the first after a loss, has not ended.
+    Connecting,
+    Connected(Opener),
+    /// The last attempt has failed.
+    Offline(String),
+    /// The masters at these URLs take no uplinks.
+    Unsupported(Vec<String>),
+    /// In a master's own process.
+    Local(OpenLocally),
+}
+
+impl fmt::Debug for Uplink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Uplink")
+    }
+}
+
+impl Uplink {
+    /// Begins to dial, and keeps a connection until `stop`. Must be called inside a tokio runtime.
+    #[must_use]
+    pub fn start(config: Config, stop: CancellationToken) -> Self {
+        let uplink = Self::with(State::Connecting, Listeners::default());
+        let shared = Arc::clone(&uplink.0);
+        tokio::spawn(async move {
+            stop.run_until_cancelled(keeper::keep(config, &shared)).await;
+            shared.state.send_replace(State::Offline("this process is stopping".to_owned()));
+        });
+        uplink
+    }
+
+    pub(crate) fn local(open: OpenLocally, listeners: Listeners) -> Self {
+        Self::with(State::Local(open), listeners)
+    }
+
+    fn with(state: State, listeners: Listeners) -> Self {
+        Self(Arc::new(Shared { state: watch::Sender::new(state), listeners }))
+    }
+
+    /// The streams for one of [`Config::ports`] from now on; an earlier listener gets none any more.
+    #[must_use]
+    pub fn listen(&self, port: Port) -> Incoming {
+        let (sender, incoming) = mpsc::channel(BACKLOG_MAX);
+        self.0.listeners.0.lock().insert(port, sender);
+        incoming
+    }
+
+    /// Whether the node is in a master's own process, where [`Uplink::open_api`] is not needed.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(*self.0.state.borrow(), State::Local(_))
+    }
+
+    /// The URL of the master that is connected now.
+    #[must_use]
+    pub fn master(&self) -> Option<String> {
+        match &*self.0.state.borrow() {
+            State::Connected(opener) => Some(opener.master.to_string()),
+            _ => None,
+        }
+    }
+
+    /// Waits until there is a connection to a master, or until there is none.
+    pub async fn until_connected(&self, is_connected: bool) {
+        let mut states = self.0.state.subscribe();
+        // `self` keeps the sender alive.
+        let _ = states.wait_for(|state| matches!(state, State::Connected(_)) == is_connected).await;
+    }
+
+    /// A stream to the API server; a TCP connection where the masters take no uplinks.
+    ///
+    /// # Errors
+    /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a master's own process.
+    pub async fn open_api(&self) -> Result<BoxIo, Error> {
+        match self.settled().await {
+            State::Unsupported(masters) => connect_any(&masters).await,
+            state => Ok(Box::new(state.opener()?.open(&Target::Api).await?)),
+        }
+    }
+
+    /// A stream to a port of another node, relayed by one or two masters.
+    ///
+    /// # Errors
+    /// Every kind of [`Error`].
+    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+        match self.settled().await {
+            State::Local(open) => open(node.to_owned(), port).await,
+            state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
+        }
+    }
+
+    async fn settled(&self) -> State {
+        let mut states = self.0.state.subscribe();
+        let settled = async { states.wait_for(|state| !matches!(state, State::Connecting)).await.is_ok() };
+        // Whatever the state is afterwards says what became of it.
+        let _ = tokio::time::timeout(CONNECTING_WAIT_MAX, settled).await;
+        self.0.state.borrow().clone()
+    }
+}
+
+impl State {
+    fn opener(self) -> Result<Opener, Error> {
+        match self {
+            Self::Connected(opener) => Ok(opener),
+            Self::Connecting => Err(Error::Offline { why: "none has answered yet".to_owned() }),
+            Self::Offline(why) => Err(Error::Offline { why }),
+            Self::Unsupported(_) | Self::Local(_) => Err(Error::Unsupported),
+        }
+    }
+}
+
+async fn connect_any(masters: &[String]) -> Result<BoxIo, Error> {
+    let mut why = String::new();
+    for url in masters.iter().filter_map(|url| url.parse().ok()) {
+        match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url)).await {
+            Ok(Ok(connection)) => return Ok(Box::new(connection)),
+            Ok(Err(error)) => why = error.to_string(),
+            Err(elapsed) => why = elapsed.to_string(),
+        }
+    }
+    Err(Error::Offline { why })
+}

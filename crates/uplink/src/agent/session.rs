@@ -1,0 +1,201 @@
+//! One connection to one master: its handshakes, its heartbeats, and the streams that the master offers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{HeaderMap, Request, Uri};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Listeners;
+use crate::dialer::{bare_host, connect};
+use crate::error::Error;
+use crate::stream::Stream;
+use crate::wire::{self, Notice, Port, Target};
+
+/// A heartbeat that is not answered after so long makes the master suspect...
+const PATIENCE_MIN: Duration = Duration::from_millis(2500);
+/// ...or after so many round trips, where that is longer: a slow link that loses packets needs them.
+const PATIENCE_ROUND_TRIPS: u32 = 16;
+/// A connection on which nothing arrives for so long is given up, although there is no other.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Bytes of a line of the control stream; a longer one is read as several.
+const LINE_BYTES_MAX: u64 = 256;
+
+/// How a connection is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Health {
+    Good,
+    /// The master answers, and its store takes no writes. It still relays.
+    Unready,
+    /// A heartbeat is overdue.
+    Silent,
+}
+
+/// Opens streams on one connection.
+#[derive(Clone)]
+pub(super) struct Opener {
+    pub(super) master: Arc<str>,
+    requests: SendRequest<Bytes>,
+    /// Each open stream to or from a node holds a receiver of this.
+    relays: watch::Sender<()>,
+}
+
+impl Opener {
+    pub(super) async fn open(&self, target: &Target) -> Result<Stream, Error> {
+        let (_, stream) = self.request(target).await?;
+        let is_relay = matches!(target, Target::Node(..) | Target::Offer(_));
+        Ok(if is_relay { stream.holding(self.relays.subscribe()) } else { stream })
+    }
+
+    async fn request(&self, target: &Target) -> Result<(HeaderMap, Stream), Error> {
+        let request = Request::post(format!("https://uplink{target}")).body(());
+        let request = request.map_err(|error| Error::Refused { why: error.to_string() })?;
+        let (response, send) = self.requests.clone().ready().await?.send_request(request, false)?;
+        let response = response.await?;
+        if !response.status().is_success() {
+            return Err(target.error(&response));
+        }
+        let (head, receive) = response.into_parts();
+        Ok((head.headers, Stream::new(send, receive)))
+    }
+
+    /// Whether a stream to or from a node is open.
+    pub(super) fn has_relays(&self) -> bool {
+        self.relays.receiver_count() > 0
+    }
+}
+
+/// A connection with its control stream. Dropping it resets all of its streams.
+pub(super) struct Session {
+    pub(super) opener: Opener,
+    /// Whether the master's store takes writes.
+    pub(super) is_ready: bool,
+    /// How many uplinks the master had when this one came.
+    pub(super) uplinks: u32,
+    patience: Duration,
+    control: Stream,
+    _connection: AbortOnDropHandle<()>,
+}
+
+/// Connects to a master as far as TLS. The master does not count this as the node's uplink yet.
+pub(super) async fn handshake(master: &str, tls: &TlsConnector) -> Result<TlsStream<TcpStream>, Error> {
+    let offline = |why: &dyn std::fmt::Display| Error::Offline { why: format!("{master}: {why}") };
+    let url: Uri = master.parse().map_err(|error| offline(&error))?;
+    let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
+    let socket = connect(url).await.map_err(|error| offline(&error))?;
+    let socket = tls.connect(name, socket).await.map_err(|error| offline(&error))?;
+    if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
+        return Err(Error::Unsupported);
+    }
+    Ok(socket)
+}
+
+impl Session {
+    /// Makes a connection the uplink for these ports.
+    pub(super) async fn begin(
+        master: &str,
+        socket: TlsStream<TcpStream>,
+        ports: &[Port],
+    ) -> Result<Self, Error> {
+        // Between masters there are no ports, and the streams of many nodes, which must not wait for each other.
+        let window = if ports.is_empty() { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
+        let (requests, connection) = h2::client::Builder::new()
+            .enable_push(false)
+            .initial_window_size(wire::STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(window)
+            .max_send_buffer_size(wire::SEND_BUFFER_BYTES)
+            .max_frame_size(wire::FRAME_BYTES_MAX)
+            .handshake(socket)
+            .await?;
+        let _connection = AbortOnDropHandle::new(tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "an uplink broke");
+            }
+        }));
+        let opener = Opener { master: master.into(), requests, relays: watch::Sender::default() };
+        let asked = Instant::now();
+        let (head, control) = opener.request(&Target::Control(ports.to_vec())).await?;
+        let uplinks = head.get(wire::UPLINKS).and_then(|count| count.to_str().ok()?.parse().ok());
+        Ok(Self {
+            opener,
+            is_ready: head.get(wire::READY).is_none_or(|ready| ready != "false"),
+            uplinks: uplinks.unwrap_or(0),
+            patience: (asked.elapsed() * PATIENCE_ROUND_TRIPS).clamp(PATIENCE_MIN, SILENCE_MAX / 6),
+            control,
+            _connection,
+        })
+    }
+
+    /// Sends heartbeats and accepts offers until the connection ends; gives the reason.
+    pub(super) async fn run(
+        self,
+        heartbeat: Duration,
+        listeners: &Listeners,
+        health: &watch::Sender<Health>,
+    ) -> String {
+        let Self { opener, mut is_ready, patience, control, _connection, .. } = self;
+        let (notices, mut beats) = tokio::io::split(control);
+        let mut notices = BufReader::with_capacity(LINE_BYTES_MAX as usize, notices);
+        let beating = async {
+            let mut ticks = tokio::time::interval_at(Instant::now() + heartbeat, heartbeat);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                if let Err(error) = beats.write_all(b"\n").await {
+                    return error.to_string();
+                }
+            }
+        };
+        let report = |now: Health| health.send_if_modified(|known| std::mem::replace(known, now) != now);
+        let listening = async {
+            loop {
+                report(if is_ready { Health::Good } else { Health::Unready });
+                let silence = async {
+                    tokio::time::sleep(heartbeat + patience).await;
+                    report(Health::Silent);
+                    tokio::time::sleep(SILENCE_MAX).await;
+                };
+                let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
+                tokio::select! {
+                    read = bounded.read_line(&mut line) => match read {
+                        Ok(0) => return "the master closed the connection".to_owned(),
+                        Ok(_) => {}
+                        Err(error) => return error.to_string(),
+                    },
+                    () = silence => return "the master does not answer".to_owned(),
+                }
+                match Notice::parse(&line) {
+                    Notice::Heartbeat => {}
+                    Notice::Ready(ready) => is_ready = ready,
+                    Notice::Offer(id, port) => {
+                        tokio::spawn(accept(opener.clone(), id, port, listeners.clone()));
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            why = beating => why,
+            why = listening => why,
+        }
+    }
+}
+
+async fn accept(opener: Opener, id: u64, port: Port, listeners: Listeners) {
+    match opener.open(&Target::Offer(id)).await {
+        Ok(stream) => {
+            if !listeners.deliver(port, Box::new(stream)) {
+                tracing::debug!(?port, "nobody accepts a stream of the uplink");
+            }
+        }
+        Err(error) => tracing::debug!(%error, "an offer of a stream has lapsed"),
+    }
+}

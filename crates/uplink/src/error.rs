@@ -1,0 +1,39 @@
+//! Why a stream cannot be opened.
+
+/// Why a stream cannot be opened.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// This side has no connection to a master.
+    #[error("no master is reachable: {why}")]
+    Offline {
+        /// What became of the last attempt.
+        why: String,
+    },
+    /// The master is an older Coracle, or another Kubernetes.
+    #[error("the master does not take uplinks")]
+    Unsupported,
+    /// No master has the uplink of that node.
+    #[error("node {node} is connected to no master")]
+    NotConnected {
+        /// Its name.
+        node: String,
+    },
+    /// The node has an uplink, and did not take the stream in time.
+    #[error("node {node} does not answer")]
+    NoAnswer {
+        /// Its name.
+        node: String,
+    },
+    /// The caller may not open this stream, or has too many.
+    #[error("the master refuses: {why}")]
+    Refused {
+        /// In the master's words.
+        why: String,
+    },
+}
+
+impl From<h2::Error> for Error {
+    fn from(error: h2::Error) -> Self {
+        Self::Offline { why: error.to_string() }
+    }
+}

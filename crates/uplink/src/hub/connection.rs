@@ -1,0 +1,275 @@
+//! One connection that was dialled to this master: what its caller may open, and the offers that wait for it.
+//!
+//! HTTP/2 lets only the client open streams. So a stream to a node is offered on the control stream, and the node
+//! opens it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{HeaderValue, Request, Response};
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Caller, Hub};
+use crate::error::Error;
+use crate::stream::{BoxIo, Stream};
+use crate::wire::{self, Notice, Port, Target};
+
+/// Streams of one connection at a time; further ones wait. Room for a node that speaks to a whole fleet.
+const STREAMS_MAX: u32 = 8192;
+/// Streams of one node to the API server, those of its pods among them; further ones are refused.
+const API_STREAMS_MAX: usize = 256;
+/// Relays that one node may ask for, so that it cannot take all that the master has...
+const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 4;
+/// ...and to one other node, so that it cannot fill that node's window by not reading.
+const RELAYS_PER_PAIR_MAX: usize = 4;
+/// Offers that wait for the control stream; further ones wait for room.
+const OFFERS_QUEUED_MAX: usize = 16;
+/// How long a node may take to open a stream that it is offered.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A connection without a heartbeat for so long is closed, and with it the relays that others wait on.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Bytes that a relay copies at once in each direction: a few TLS records.
+const COPY_BYTES: usize = 32 * 1024;
+/// Bytes of the headers of a stream.
+const HEADER_LIST_BYTES_MAX: u32 = 2048;
+
+/// A connection as the hub knows it.
+pub(super) struct Attachment {
+    notices: mpsc::Sender<Notice>,
+    offers: Mutex<HashMap<u64, oneshot::Sender<Stream>>>,
+    heard_at: Mutex<Instant>,
+    closed: CancellationToken,
+}
+
+impl Attachment {
+    /// The stream that the node opens to one of its ports; none if it does not in time.
+    pub(super) async fn offer(&self, port: Port) -> Option<BoxIo> {
+        let (id, (sender, accepted)) = (rand::random(), oneshot::channel());
+        {
+            let mut offers = self.offers.lock();
+            offers.retain(|_, waiting| !waiting.is_closed());
+            offers.insert(id, sender);
+        }
+        let offered = async {
+            self.notices.send(Notice::Offer(id, port)).await.ok()?;
+            accepted.await.ok()
+        };
+        let stream = self.closed.run_until_cancelled(timeout(OFFER_TIMEOUT, offered)).await?.ok()??;
+        Some(Box::new(stream))
+    }
+
+    /// The time since the last heartbeat.
+    pub(super) fn silence(&self) -> Duration {
+        self.heard_at.lock().elapsed()
+    }
+
+    pub(super) fn close(&self) {
+        self.closed.cancel();
+    }
+}
+
+/// What the streams of one connection share.
+struct Connection {
+    hub: Hub,
+    caller: Caller,
+    api: Box<dyn Fn(BoxIo) + Send + Sync>,
+    attachment: Arc<Attachment>,
+    /// Until the control stream takes it.
+    notices: Mutex<Option<mpsc::Receiver<Notice>>>,
+    api_streams: Arc<Semaphore>,
+    relays: Arc<Semaphore>,
+    /// By node. An entry that nobody else holds is left over.
+    relays_to: Mutex<HashMap<String, Arc<()>>>,
+}
+
+/// Serves a connection until it breaks, falls silent or is closed.
+pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn Fn(BoxIo) + Send + Sync>) {
+    let (sender, notices) = mpsc::channel(OFFERS_QUEUED_MAX);
+    let attachment = Arc::new(Attachment {
+        notices: sender,
+        offers: Mutex::default(),
+        heard_at: Mutex::new(Instant::now()),
+        closed: CancellationToken::new(),
+    });
+    let relays = if caller == Caller::Master { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
+    let connection = Arc::new(Connection {
+        hub,
+        caller,
+        api,
+        attachment: Arc::clone(&attachment),
+        notices: Mutex::new(Some(notices)),
+        api_streams: Arc::new(Semaphore::new(API_STREAMS_MAX)),
+        relays: Arc::new(Semaphore::new(relays)),
+        relays_to: Mutex::default(),
+    });
+    let _closing = attachment.closed.clone().drop_guard();
+    let silent = async {
+        while let Some(left) = SILENCE_MAX.checked_sub(attachment.silence()) {
+            tokio::time::sleep(left).await;
+        }
+    };
+    tokio::select! {
+        ended = Arc::clone(&connection).accept(socket) => if let Err(error) = ended {
+            tracing::debug!(caller = ?connection.caller, %error, "an uplink broke");
+        },
+        () = silent => tracing::debug!(caller = ?connection.caller, "an uplink is silent"),
+        () = attachment.closed.cancelled() => {}
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Caller::Node(node) = &self.caller {
+            self.hub.unregister(node, &self.attachment);
+        }
+    }
+}
+
+impl Connection {
+    async fn accept(self: Arc<Self>, socket: BoxIo) -> Result<(), h2::Error> {
+        let window =
+            if self.caller == Caller::Master { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
+        let mut streams = h2::server::Builder::new()
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEADER_LIST_BYTES_MAX)
+            .initial_window_size(wire::STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(window)
+            .max_send_buffer_size(wire::SEND_BUFFER_BYTES)
+            .max_frame_size(wire::FRAME_BYTES_MAX)
+            .handshake(socket)
+            .await?;
+        // Dropped with the connection, which ends the relays at their other ends too.
+        let mut tasks = JoinSet::new();
+        while let Some((request, response)) = streams.accept().await.transpose()? {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(Arc::clone(&self).answer(request, response));
+        }
+        Ok(())
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<RecvStream>, mut response: SendResponse<Bytes>) {
+        let target = Target::parse(request.uri().path());
+        let opening = Opening { receive: request.into_body(), response: &mut response };
+        let served = match (&self.caller, target) {
+            (Caller::Refused(why), _) => Err(refused(why)),
+            (_, Some(Target::Control(ports))) => self.control(&ports, opening).await,
+            (_, Some(Target::Offer(id))) => self.take_offer(id, opening),
+            (Caller::Node(_), Some(Target::Api)) => self.open_api(opening),
+            (Caller::Node(_), Some(Target::Node(node, port @ Port::Network)))
+            | (Caller::Master, Some(Target::Node(node, port))) => self.relay(&node, port, opening).await,
+            _ => Err(refused("this caller may not open that stream")),
+        };
+        if let Err(error) = served {
+            // Fails where the caller has gone.
+            let _ = response.send_response(wire::refusal(&error), true);
+        }
+    }
+
+    /// Answers heartbeats and sends offers. The connection ends with this stream.
+    async fn control(&self, ports: &[Port], opening: Opening<'_>) -> Result<(), Error> {
+        let mut notices =
+            self.notices.lock().take().ok_or_else(|| refused("there is a control stream already"))?;
+        let _closing = self.attachment.closed.clone().drop_guard();
+        let mut ready = self.hub.0.ready.subscribe();
+        let mut head = Response::new(());
+        let is_ready = if *ready.borrow_and_update() { "true" } else { "false" };
+        head.headers_mut().insert(wire::READY, HeaderValue::from_static(is_ready));
+        if let Caller::Node(node) = &self.caller {
+            // Most nodes have two ports.
+            head.headers_mut().insert(wire::UPLINKS, (self.hub.0.nodes.borrow().len() / 2).into());
+            self.hub.register(node, ports, &self.attachment);
+        }
+        let (mut stream, mut beats) = (opening.accept_with(head)?, [0; 16]);
+        loop {
+            let notice = tokio::select! {
+                read = stream.read(&mut beats) => {
+                    if !read.is_ok_and(|count| count > 0) {
+                        return Ok(());
+                    }
+                    *self.attachment.heard_at.lock() = Instant::now();
+                    Notice::Heartbeat
+                }
+                Some(notice) = notices.recv() => notice,
+                Ok(()) = ready.changed() => Notice::Ready(*ready.borrow_and_update()),
+            };
+            if stream.write_all(notice.line().as_bytes()).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn take_offer(&self, id: u64, opening: Opening<'_>) -> Result<(), Error> {
+        let waiting =
+            self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("there is no such offer"))?;
+        // Whoever asked may have found the node at another master.
+        let _ = waiting.send(opening.accept()?);
+        Ok(())
+    }
+
+    fn open_api(&self, opening: Opening<'_>) -> Result<(), Error> {
+        let permit = Arc::clone(&self.api_streams).try_acquire_owned();
+        let permit = permit.map_err(|_| refused("this node has too many connections to the API server"))?;
+        (self.api)(Box::new(opening.accept()?.holding(permit)));
+        Ok(())
+    }
+
+    /// Copies between the caller and a node. A reader that is behind stops the writer at the far end, since what is
+    /// not read gives no window back.
+    async fn relay(&self, node: &str, port: Port, opening: Opening<'_>) -> Result<(), Error> {
+        let permits = self.relay_permits(node)?;
+        let mut far = match self.caller {
+            Caller::Master => self.hub.open_here(node, port).await?,
+            _ => self.hub.open(node, port).await?,
+        };
+        let mut near = opening.accept()?.holding(permits);
+        let copied =
+            tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, COPY_BYTES, COPY_BYTES).await;
+        if let Err(error) = copied {
+            tracing::debug!(caller = ?self.caller, node, %error, "a relay broke");
+        }
+        Ok(())
+    }
+
+    fn relay_permits(&self, node: &str) -> Result<impl Send + use<>, Error> {
+        let own = Arc::clone(&self.relays).try_acquire_owned();
+        let own = own.map_err(|_| refused("this caller has too many relays"))?;
+        let common = Arc::clone(&self.hub.0.relays).try_acquire_owned();
+        let common = common.map_err(|_| refused("this master relays all that it can"))?;
+        let mut relays_to = self.relays_to.lock();
+        relays_to.retain(|_, relays| Arc::strong_count(relays) > 1);
+        let pair = relays_to.entry(node.to_owned()).or_default();
+        if self.caller != Caller::Master && Arc::strong_count(pair) > RELAYS_PER_PAIR_MAX {
+            return Err(refused("this node has too many relays to that one"));
+        }
+        Ok((own, common, Arc::clone(pair)))
+    }
+}
+
+/// A stream that is neither accepted nor refused yet.
+struct Opening<'a> {
+    receive: RecvStream,
+    response: &'a mut SendResponse<Bytes>,
+}
+
+impl Opening<'_> {
+    fn accept(self) -> Result<Stream, Error> {
+        self.accept_with(Response::new(()))
+    }
+
+    fn accept_with(self, head: Response<()>) -> Result<Stream, Error> {
+        Ok(Stream::new(self.response.send_response(head, false)?, self.receive))
+    }
+}
+
+fn refused(why: &str) -> Error {
+    Error::Refused { why: why.to_owned() }
+}

@@ -1,0 +1,232 @@
+//! A master's end of all uplinks: which nodes it has, and how a stream gets to one.
+//!
+//! Nothing is stored about where a node is. A master that does not have the node, or whose connection to it is slow
+//! to answer, asks all other masters, over uplinks of its own; they do not ask further.
+
+mod connection;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::connection::Attachment;
+use crate::agent::{Config, Listeners, Uplink};
+use crate::error::Error;
+use crate::stream::{BoxIo, Io};
+use crate::wire::Port;
+
+/// Streams that a master relays at a time; further ones are refused. Two nodes need one for all their pods. Each
+/// holds at most a window and two buffers in each direction, and next to nothing while both ends keep up.
+const RELAYS_MAX: usize = 4096;
+/// How long a node's connection here has before other masters are asked too: the node may have left it.
+const HEAD_START: Duration = Duration::from_secs(1);
+/// Time between the heartbeats of one master to another.
+const PEER_HEARTBEAT: Duration = Duration::from_secs(2);
+/// Bytes in each direction of a stream to a node of this process.
+const LOCAL_BUFFER_BYTES: usize = 64 * 1024;
+
+/// Who has dialled, as their certificate says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Caller {
+    /// The node of this name.
+    Node(String),
+    /// Another master.
+    Master,
+    /// Somebody who may not have an uplink, and why.
+    Refused(String),
+}
+
+/// A master's end of all uplinks. Cheap to clone.
+#[derive(Clone)]
+pub struct Hub(Arc<Inner>);
+
+struct Inner {
+    nodes: watch::Sender<HashMap<(String, Port), Attached>>,
+    /// The other masters. The uplink to one is dialled when it is first needed.
+    peers: Mutex<HashMap<SocketAddr, Option<(Uplink, DropGuard)>>>,
+    peer_tls: rustls::ClientConfig,
+    ready: watch::Sender<bool>,
+    relays: Arc<Semaphore>,
+}
+
+/// How a port of a node is reached from here.
+#[derive(Clone)]
+enum Attached {
+    Dialled(Arc<Attachment>),
+    Local(Listeners),
+}
+
+impl fmt::Debug for Hub {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Hub")
+    }
+}
+
+impl Hub {
+    /// A hub without nodes. `peer_tls` must make other masters take this one for a [`Caller::Master`].
+    #[must_use]
+    pub fn new(peer_tls: rustls::ClientConfig) -> Self {
+        Self(Arc::new(Inner {
+            nodes: watch::Sender::default(),
+            peers: Mutex::default(),
+            peer_tls,
+            ready: watch::Sender::new(true),
+            relays: Arc::new(Semaphore::new(RELAYS_MAX)),
+        }))
+    }
+
+    /// Serves a connection that has chosen [`ALPN`](crate::ALPN), until it ends. `api` gets the streams for the API
+    /// server.
+    pub fn serve(
+        &self,
+        socket: impl Io + 'static,
+        caller: Caller,
+        api: impl Fn(BoxIo) + Send + Sync + 'static,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(connection::serve(self.clone(), Box::new(socket), caller, Box::new(api)))
+    }
+
+    /// The uplink of a node in this process, for its network alone.
+    #[must_use]
+    pub fn attach(&self, node: &str) -> Uplink {
+        let listeners = Listeners::default();
+        self.0.nodes.send_modify(|nodes| {
+            nodes.insert((node.to_owned(), Port::Network), Attached::Local(listeners.clone()));
+        });
+        let hub = self.clone();
+        let open = move |node: String, port| -> BoxFuture<'static, _> {
+            let hub = hub.clone();
+            Box::pin(async move { hub.open(&node, port).await })
+        };
+        Uplink::local(Arc::new(open), listeners)
+    }
+
+    /// A stream to a port of a node, whichever master has its uplink.
+    ///
+    /// # Errors
+    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] by a master that relays all it can.
+    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+        let mut here = Box::pin(self.open_here(node, port));
+        let mut failure = Error::NotConnected { node: node.to_owned() };
+        let mut attempts = FuturesUnordered::<BoxFuture<'_, _>>::new();
+        match tokio::time::timeout(HEAD_START, &mut here).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => failure = error,
+            Err(_) => attempts.push(here),
+        }
+        for peer in self.peers() {
+            attempts.push(Box::pin(async move { peer.open(node, port).await }));
+        }
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(stream) => return Ok(stream),
+                Err(error @ (Error::NoAnswer { .. } | Error::Refused { .. })) => failure = error,
+                // That master does not have the node, or is gone, and its nodes with it.
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+
+    async fn open_here(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+        let attached = self.0.nodes.borrow().get(&(node.to_owned(), port)).cloned();
+        let no_answer = || Error::NoAnswer { node: node.to_owned() };
+        match attached {
+            None => Err(Error::NotConnected { node: node.to_owned() }),
+            Some(Attached::Dialled(attachment)) => attachment.offer(port).await.ok_or_else(no_answer),
+            Some(Attached::Local(listeners)) => {
+                let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
+                if listeners.deliver(port, Box::new(far)) { Ok(Box::new(near)) } else { Err(no_answer()) }
+            }
+        }
+    }
+
+    /// Says where the other masters are.
+    pub fn set_peers(&self, addresses: &[SocketAddr]) {
+        let mut peers = self.0.peers.lock();
+        peers.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            peers.entry(*address).or_default();
+        }
+    }
+
+    fn peers(&self) -> Vec<Uplink> {
+        let dial = |address: SocketAddr| {
+            let config = Config {
+                name: String::new(),
+                masters: Arc::new(move || vec![format!("https://{address}")]),
+                tls: self.0.peer_tls.clone(),
+                ports: Vec::new(),
+                heartbeat: PEER_HEARTBEAT,
+            };
+            let stop = CancellationToken::new();
+            (Uplink::start(config, stop.clone()), stop.drop_guard())
+        };
+        let mut peers = self.0.peers.lock();
+        peers.iter_mut().map(|(address, peer)| peer.get_or_insert_with(|| dial(*address)).0.clone()).collect()
+    }
+
+    /// Says whether this master's store takes writes. While it does not, nodes look for another master.
+    pub fn set_ready(&self, is_ready: bool) {
+        self.0.ready.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
+    }
+
+    /// The nodes whose kubelet has dialled this master and was heard `within` this time; waits until one has dialled.
+    pub async fn kubelets(&self, within: Duration) -> Vec<String> {
+        let mut nodes = self.0.nodes.subscribe();
+        let any = nodes.wait_for(|nodes| nodes.keys().any(|(_, port)| *port == Port::Kubelet)).await;
+        // `self` keeps the sender alive.
+        let Ok(nodes) = any else { return Vec::new() };
+        let heard = nodes.iter().filter_map(|((node, port), attached)| match attached {
+            Attached::Dialled(it) if *port == Port::Kubelet && it.silence() <= within => Some(node.clone()),
+            _ => None,
+        });
+        heard.collect()
+    }
+
+    /// Closes the connections of a node, and with them all that they carry.
+    pub fn disconnect(&self, node: &str) {
+        for port in [Port::Kubelet, Port::Network] {
+            if let Some(Attached::Dialled(attachment)) = self.0.nodes.borrow().get(&(node.to_owned(), port)) {
+                attachment.close();
+            }
+        }
+    }
+
+    /// Makes a connection the way to these ports. One that was the way before is closed: the node has left it.
+    fn register(&self, node: &str, ports: &[Port], attachment: &Arc<Attachment>) {
+        self.0.nodes.send_modify(|nodes| {
+            for port in ports {
+                let earlier = nodes.insert((node.to_owned(), *port), Attached::Dialled(attachment.clone()));
+                if let Some(Attached::Dialled(earlier)) = earlier.filter(|it| !it.is(attachment)) {
+                    earlier.close();
+                }
+            }
+        });
+    }
+
+    fn unregister(&self, node: &str, attachment: &Arc<Attachment>) {
+        self.0.nodes.send_modify(|nodes| {
+            for key in [Port::Kubelet, Port::Network].map(|port| (node.to_owned(), port)) {
+                if nodes.get(&key).is_some_and(|attached| attached.is(attachment)) {
+                    nodes.remove(&key);
+                }
+            }
+        });
+    }
+}
+
+impl Attached {
+    fn is(&self, attachment: &Arc<Attachment>) -> bool {
+        matches!(self, Self::Dialled(own) if Arc::ptr_eq(own, attachment))
+    }
+}

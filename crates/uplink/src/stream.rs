@@ -1,0 +1,134 @@
+//! An HTTP/2 stream that reads, writes and closes as a TCP connection does.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use h2::{RecvStream, SendStream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// How long a dropped stream may take to deliver what was written to it.
+const LINGER: Duration = Duration::from_secs(30);
+/// What the peer may still send meanwhile, which is room for the end of TLS. More resets the stream.
+const LINGER_BYTES_MAX: usize = 1024;
+
+/// Bytes that go both ways.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// A connection of any kind.
+pub type BoxIo = Box<dyn Io>;
+
+/// Both directions of a stream.
+pub(crate) struct Stream {
+    /// Gone only while the stream is dropped.
+    halves: Option<(SendStream<Bytes>, RecvStream)>,
+    unread: Bytes,
+    is_shut_down: bool,
+    /// What counts this stream while it is open.
+    guard: Option<Box<dyn Send>>,
+}
+
+impl Stream {
+    pub(crate) fn new(send: SendStream<Bytes>, receive: RecvStream) -> Self {
+        Self { halves: Some((send, receive)), unread: Bytes::new(), is_shut_down: false, guard: None }
+    }
+
+    /// Keeps `guard` for as long as the stream.
+    pub(crate) fn holding(mut self, guard: impl Send + 'static) -> Self {
+        self.guard = Some(Box::new(guard));
+        self
+    }
+
+    fn halves(&mut self) -> io::Result<&mut (SendStream<Bytes>, RecvStream)> {
+        self.halves.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}
+
+fn reset(error: h2::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionReset, error)
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        while this.unread.is_empty() {
+            let Some(data) = ready!(this.halves()?.1.poll_data(cx)) else { return Poll::Ready(Ok(())) };
+            this.unread = data.map_err(reset)?;
+        }
+        let count = this.unread.len().min(buf.remaining());
+        buf.put_slice(&this.unread[..count]);
+        this.unread.advance(count);
+        // Only now may the peer send as much again: this is the back-pressure.
+        Poll::Ready(this.halves()?.1.flow_control().release_capacity(count).map_err(reset))
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let send = &mut self.get_mut().halves()?.0;
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length == 0 {
+            return Poll::Ready(Ok(0));
+        }
+        send.reserve_capacity(length);
+        while send.capacity() == 0 {
+            ready!(send.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(reset)?;
+        }
+        let count = length.min(send.capacity());
+        let mut frame = Vec::with_capacity(count);
+        for part in parts {
+            frame.extend_from_slice(&part[..part.len().min(count - frame.len())]);
+        }
+        Poll::Ready(send.send_data(frame.into(), false).map(|()| count).map_err(reset))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// The connection's task sends all that is written.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if std::mem::replace(&mut this.is_shut_down, true) {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Ready(this.halves()?.0.send_data(Bytes::new(), true).map_err(reset))
+    }
+}
+
+/// h2 resets a stream that is dropped while the peer may still send, and what was not sent yet is lost with it.
+impl Drop for Stream {
+    fn drop(&mut self) {
+        let Some((mut send, mut receive)) = self.halves.take() else { return };
+        if !self.is_shut_down && send.send_data(Bytes::new(), true).is_err() {
+            return;
+        }
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let guard = self.guard.take();
+        runtime.spawn(tokio::time::timeout(LINGER, async move {
+            let (_send, _guard, mut late) = (send, guard, 0);
+            while let Some(Ok(data)) = receive.data().await {
+                late += data.len();
+                if late > LINGER_BYTES_MAX {
+                    return;
+                }
+            }
+        }));
+    }
+}

@@ -1,0 +1,178 @@
+//! What both ends of an uplink agree on; the crate's documentation describes it.
+
+use std::fmt;
+
+use http::{HeaderValue, Response, StatusCode};
+
+use crate::error::Error;
+
+/// The protocol's name in the TLS handshake (RFC 7301).
+pub const ALPN: &[u8] = b"coracle-uplink/1";
+
+/// Bytes that one stream may send ahead of its reader. It bounds what a master holds for each direction of a relay,
+/// and a stream's speed to so much per round trip.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+/// The same for all streams of a node together.
+pub(crate) const NODE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+/// Bytes of one stream that wait for the connection; its writer waits then.
+pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// Bytes of a frame, and so of one turn of a stream among those that have something to send.
+pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
+
+/// In the answer to a control stream: `false` where the master's store takes no writes.
+pub(crate) const READY: &str = "coracle-ready";
+/// There too: how many uplinks the master has, which all come back at once if it dies.
+pub(crate) const UPLINKS: &str = "coracle-uplinks";
+/// In a refusal: why.
+const REASON: &str = "coracle-reason";
+
+/// What a node accepts streams for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Port {
+    /// The node API: logs, exec, metrics.
+    Kubelet,
+    /// Tunnels of other nodes.
+    Network,
+}
+
+impl Port {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Kubelet => "kubelet",
+            Self::Network => "network",
+        }
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        [Self::Kubelet, Self::Network].into_iter().find(|port| port.name() == name)
+    }
+}
+
+/// What a stream is opened for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Target {
+    Control(Vec<Port>),
+    Offer(u64),
+    Api,
+    Node(String, Port),
+}
+
+impl Target {
+    pub(crate) fn parse(path: &str) -> Option<Self> {
+        let segments: Vec<&str> = path.strip_prefix('/')?.split('/').collect();
+        match segments[..] {
+            ["control", ports] => Some(Self::Control(ports.split(',').filter_map(Port::parse).collect())),
+            ["offers", id] => id.parse().ok().map(Self::Offer),
+            ["api"] => Some(Self::Api),
+            ["nodes", node, port] => Some(Self::Node(node.to_owned(), Port::parse(port)?)),
+            _ => None,
+        }
+    }
+
+    /// The error that a refusal to open this stands for.
+    pub(crate) fn error<B>(&self, refusal: &Response<B>) -> Error {
+        match (self, refusal.status()) {
+            (Self::Node(node, _), StatusCode::NOT_FOUND) => Error::NotConnected { node: node.clone() },
+            (Self::Node(node, _), StatusCode::GATEWAY_TIMEOUT) => Error::NoAnswer { node: node.clone() },
+            (_, status) => {
+                let why = refusal.headers().get(REASON).and_then(|why| why.to_str().ok());
+                Error::Refused { why: why.map_or_else(|| status.to_string(), str::to_owned) }
+            }
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Control(ports) => {
+                let names: Vec<&str> = ports.iter().map(|port| port.name()).collect();
+                write!(f, "/control/{}", names.join(","))
+            }
+            Self::Offer(id) => write!(f, "/offers/{id}"),
+            Self::Api => f.write_str("/api"),
+            Self::Node(node, port) => write!(f, "/nodes/{node}/{}", port.name()),
+        }
+    }
+}
+
+/// The answer that [`Target::error`] reads.
+pub(crate) fn refusal(error: &Error) -> Response<()> {
+    let mut response = Response::new(());
+    let (status, why) = match error {
+        Error::NotConnected { .. } => (StatusCode::NOT_FOUND, None),
+        Error::NoAnswer { .. } => (StatusCode::GATEWAY_TIMEOUT, None),
+        Error::Refused { why } => (StatusCode::FORBIDDEN, Some(why.clone())),
+        other => (StatusCode::BAD_GATEWAY, Some(other.to_string())),
+    };
+    *response.status_mut() = status;
+    response.headers_mut().extend(
+        why.and_then(|why| HeaderValue::try_from(why).ok())
+            .map(|why| (http::HeaderName::from_static(REASON), why)),
+    );
+    response
+}
+
+/// A line of the master on the control stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Notice {
+    Heartbeat,
+    Offer(u64, Port),
+    Ready(bool),
+}
+
+impl Notice {
+    /// What is not understood is a sign of life all the same.
+    pub(crate) fn parse(line: &str) -> Self {
+        let offer = |id: &str, port| Some(Self::Offer(id.parse().ok()?, Port::parse(port)?));
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["offer", id, port] => offer(id, port).unwrap_or(Self::Heartbeat),
+            ["ready"] => Self::Ready(true),
+            ["unready"] => Self::Ready(false),
+            _ => Self::Heartbeat,
+        }
+    }
+
+    pub(crate) fn line(self) -> String {
+        match self {
+            Self::Heartbeat => "\n".to_owned(),
+            Self::Offer(id, port) => format!("offer {id} {}\n", port.name()),
+            Self::Ready(true) => "ready\n".to_owned(),
+            Self::Ready(false) => "unready\n".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Masters and agents of different versions rely on these forms.
+    #[test]
+    fn paths_and_lines_keep_their_forms() {
+        for (path, target) in [
+            ("/control/kubelet,network", Target::Control(vec![Port::Kubelet, Port::Network])),
+            ("/control/", Target::Control(Vec::new())),
+            ("/offers/7", Target::Offer(7)),
+            ("/api", Target::Api),
+            ("/nodes/a.b/network", Target::Node("a.b".into(), Port::Network)),
+        ] {
+            assert_eq!((target.to_string().as_str(), Target::parse(path)), (path, Some(target.clone())));
+        }
+        for (line, notice) in [
+            ("\n", Notice::Heartbeat),
+            ("offer 7 kubelet\n", Notice::Offer(7, Port::Kubelet)),
+            ("ready\n", Notice::Ready(true)),
+            ("unready\n", Notice::Ready(false)),
+        ] {
+            assert_eq!((notice.line().as_str(), Notice::parse(line)), (line, notice));
+        }
+    }
+
+    #[test]
+    fn what_later_versions_add_is_ignored() {
+        assert_eq!(Target::parse("/control/gpu,kubelet"), Some(Target::Control(vec![Port::Kubelet])));
+        assert_eq!(Target::parse("/nodes/a/gpu"), None);
+        assert_eq!(Notice::parse("offer 7 gpu\n"), Notice::Heartbeat);
+    }
+}
