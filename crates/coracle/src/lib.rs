@@ -11,6 +11,7 @@ mod api_servers;
 pub mod cli;
 pub mod cluster;
 pub mod commands;
+mod compiling;
 mod console;
 pub mod controls;
 pub mod datadir;

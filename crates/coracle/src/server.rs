@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{AcmeArgs, ConsoleArgs, RegistryArgs, SecurityArgs};
+use crate::compiling::Compiler;
 use crate::console::Console;
 use crate::controls::TestTools;
 use crate::datadir::write_private;
@@ -556,7 +557,7 @@ fn api_config(
         extensions: admission.map(|admission| admission as Arc<dyn Extension>).into_iter().collect(),
         clock: Default::default(),
         faults: None,
-        mount: Some(mount),
+        mounts: vec![mount, Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled")))],
         mount_listen: config.registry.registry_port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,
         other_metrics: None,

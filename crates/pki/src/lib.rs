@@ -10,6 +10,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod ca;
+pub mod code;
 mod encryption;
 mod error;
 mod jwt;

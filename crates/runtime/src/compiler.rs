@@ -2,7 +2,8 @@
 //! a process is killed when nobody wants the module any more, or when it grows beyond what such a module needs.
 //!
 //! The child is this same program under another name. It reads the module from its standard input, which stays open
-//! as long as somebody waits, and writes the compiled code to its standard output.
+//! as long as somebody waits, and writes the compiled code to its standard output. Its argument, if it has one, is the
+//! processor of another machine to compile for.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -80,7 +81,8 @@ fn compile_input() -> wasmtime::Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
-    let engine = Engine::new(&engine::to_compile())?;
+    let for_other = std::env::args().nth(1).map(|processor| engine::to_compile_for(&processor)).transpose()?;
+    let engine = Engine::new(&for_other.unwrap_or_else(engine::to_compile))?;
     let code = if wasmparser::Parser::is_component(&wasm) {
         engine.precompile_component(&wasm)?
     } else {
@@ -92,14 +94,15 @@ fn compile_input() -> wasmtime::Result<()> {
     Ok(())
 }
 
-/// The compiled code of a module. The child ends when this is dropped.
+/// The compiled code of a module, for this machine or for another `processor`. The child ends when this is dropped.
 ///
 /// # Errors
 /// What the compiler says, or that the module takes too much.
-pub(crate) async fn compile(wasm: &[u8]) -> Result<Vec<u8>, String> {
+pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, String> {
     let text = |error: io::Error| format!("cannot start a compiler: {error}");
     let mut child = Command::new(PROGRAM)
         .arg0(NAME)
+        .args(processor)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

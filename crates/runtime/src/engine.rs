@@ -46,7 +46,7 @@ const STACK_BYTES: usize = 1 << 20;
 /// Frames of a trap's backtrace; those nearest to it.
 const FRAMES_MAX: usize = 16;
 /// Changes with what is compiled from a given module.
-const FORMAT: &str = "coracle-code-3";
+pub(crate) const FORMAT: &str = "coracle-code-3";
 
 /// Makes the engine, with as large a pool as the system grants.
 ///
@@ -78,9 +78,14 @@ pub(crate) fn new() -> wasmtime::Result<Engine> {
 
 /// What compiled code must match to run here.
 pub(crate) fn target(engine: &Engine) -> Target {
+    target_of(engine, processor())
+}
+
+/// What the code of an engine for that processor matches.
+pub(crate) fn target_of(engine: &Engine, processor: String) -> Target {
     let mut bytes = Bytes(FORMAT.as_bytes().to_vec());
     engine.precompile_compatibility_hash().hash(&mut bytes);
-    Target { processor: processor(), engine: Digest::of(&bytes.0) }
+    Target { processor, engine: Digest::of(&bytes.0) }
 }
 
 /// The features that code may use on an x86-64, of which there are many combinations.
@@ -119,6 +124,34 @@ fn processor() -> String {
 /// For a process that compiles and runs nothing: code is the same whatever the number of slots.
 pub(crate) fn to_compile() -> Config {
     config(None)
+}
+
+/// As [`to_compile`], for a Linux machine with a processor that [`Target::processor`] names.
+///
+/// # Errors
+/// When there is no compiler for it, or it has a feature that is not known here.
+pub(crate) fn to_compile_for(processor: &str) -> wasmtime::Result<Config> {
+    let mut parts = processor.split('.');
+    let mut config = to_compile();
+    let architecture = parts.next().unwrap_or_default();
+    config.target(&format!("{architecture}-unknown-linux-gnu"))?;
+    for feature in parts {
+        let flags: &[&str] = match (architecture, feature) {
+            ("x86_64", "sse42") => &["cmpxchg16b", "sse3", "ssse3", "sse41", "sse42"],
+            ("x86_64", "avx512") => &["avx512f", "avx512dq", "avx512vl"],
+            ("x86_64", "avx" | "avx2" | "fma" | "bmi1" | "bmi2" | "lzcnt" | "popcnt") | ("aarch64", "lse" | "fp16") => &[feature],
+            ("aarch64", "paca") => &["pauth"],
+            _ => wasmtime::bail!("{architecture} has no feature {feature:?}"),
+        };
+        for flag in flags {
+            #[expect(unsafe_code, reason = "wasmtime has no safe way to name the features of another processor")]
+            // SAFETY: these flags only allow instructions, and wasmtime loads no code whose flags the processor lacks.
+            unsafe {
+                config.cranelift_flag_enable(&format!("has_{flag}"));
+            }
+        }
+    }
+    Ok(config)
 }
 
 fn config(slots: Option<u32>) -> Config {

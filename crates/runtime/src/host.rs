@@ -20,6 +20,7 @@ use crate::cost::CostError;
 use crate::cpu::Processors;
 use crate::guest::Linkers;
 use crate::program::{Code, Origin, Program, ProgramError, Source};
+use crate::remote::{self, RemoteCompiler};
 use crate::{compiler, cost, engine};
 
 /// Modules that are compiled in this process at a time; each takes as many threads as there are cores.
@@ -204,10 +205,22 @@ impl Host {
     ) -> Result<(Code, bool), ProgramError> {
         let (host, store, id) = (Arc::clone(self), images.clone(), *module);
         let kept = in_thread(move || Ok(Code::kept(host.engine(), store.code(), &id, &host.target))).await?;
-        match kept {
-            Some(code) => Ok((code, true)),
-            None => Ok((self.compile(images, module).await?, false)),
+        if let Some(code) = kept {
+            return Ok((code, true));
         }
+        if let Some(compiler) = remote::compiler() {
+            match self.fetch(compiler, images, module).await {
+                Ok(code) => return Ok((code, false)),
+                Err(error) => tracing::warn!(%module, %error, "no master has compiled this; compiling here"),
+            }
+        }
+        Ok((self.compile(images, module).await?, false))
+    }
+
+    async fn fetch(self: &Arc<Self>, compiler: &dyn RemoteCompiler, images: &coracle_images::Store, module: &Digest) -> Result<Code, ProgramError> {
+        let (host, images, module) = (Arc::clone(self), images.clone(), *module);
+        let code = compiler.compile(&images, module, &remote::name_of(&self.target)).await.map_err(ProgramError::Compile)?;
+        in_thread(move || Code::keep(host.engine(), &code, images.code(), &module, &host.target)).await
     }
 
     async fn compile(
@@ -230,7 +243,7 @@ impl Host {
             _ => {
                 let is_large = wasm.len() > MIDDLING_MODULE_BYTES;
                 let _turn = self.children[usize::from(is_large)].acquire().await;
-                let code = compiler::compile(&wasm).await.map_err(ProgramError::Compile)?;
+                let code = compiler::compile(&wasm, None).await.map_err(ProgramError::Compile)?;
                 let keep = move || Code::keep(host.engine(), &code, images.code(), &module, &host.target);
                 return in_thread(keep).await;
             }

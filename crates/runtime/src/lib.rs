@@ -69,6 +69,7 @@ mod preview1;
 mod process;
 mod program;
 mod record;
+pub mod remote;
 mod server;
 mod service;
 mod sockets;

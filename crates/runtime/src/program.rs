@@ -227,7 +227,7 @@ impl Code {
         code.map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
-    /// Takes code that this very program has compiled, and keeps it for the next start.
+    /// Takes code that this program has compiled, here or on a master, and keeps it for the next start.
     ///
     /// # Errors
     /// When it is no code of this engine.
@@ -238,11 +238,12 @@ impl Code {
         module: &Digest,
         target: &Target,
     ) -> Result<Self, ProgramError> {
+        let loaded = Self::load(engine, code).map_err(|error| ProgramError::Compile(format!("{error:#}")))?;
         // A cache that cannot be written costs time later, and nothing now.
         if let Err(error) = cache.put(module, target, code) {
             tracing::warn!(%module, %error, "compiled code not kept");
         }
-        Self::load(engine, code).map_err(|error| ProgramError::Compile(format!("{error:#}")))
+        Ok(loaded)
     }
 
     /// Code that was kept.
@@ -254,8 +255,8 @@ impl Code {
     fn load(engine: &Engine, code: &[u8]) -> wasmtime::Result<Self> {
         let kind = Engine::detect_precompiled(code);
         #[expect(unsafe_code, reason = "only code that this program has compiled comes here")]
-        // SAFETY: the bytes come from an engine of this identity, by way of a child process or of the cache, which
-        // gives out only what this node's key signed.
+        // SAFETY: the bytes come from an engine of this identity, by way of a child process, of the cache, which
+        // gives out only what this node's key signed, or of a remote compiler, which checks the cluster's signature.
         unsafe {
             match kind {
                 Some(Precompiled::Component) => Component::deserialize(engine, code).map(Self::Component),

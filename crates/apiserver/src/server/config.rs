@@ -127,8 +127,8 @@ pub struct Config {
     pub clock: coracle_clock::Clock,
     /// What tests make go wrong; `None` where nothing can be, and no namespace can be reset.
     pub faults: Option<crate::faults::Faults>,
-    /// Answers paths that are not the API's.
-    pub mount: Option<Arc<dyn Mount>>,
+    /// Components that answer paths of their own.
+    pub mounts: Vec<Arc<dyn Mount>>,
     /// Where those paths alone are served as well, if anywhere.
     pub mount_listen: Option<SocketAddr>,
     /// Answers browsers.

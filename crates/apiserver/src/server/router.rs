@@ -311,7 +311,7 @@ impl Front {
 
     /// The component that answers a path, if it is not this server itself.
     fn mount(&self, path: &str) -> Option<&dyn Mount> {
-        self.config.mount.as_deref().filter(|mount| mount.serves(path))
+        self.config.mounts.iter().map(|mount| &**mount).find(|mount| mount.serves(path))
     }
 
     /// Lets a request pass, by roles or because the webhook says so.

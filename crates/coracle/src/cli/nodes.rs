@@ -35,6 +35,10 @@ pub struct Agent {
     /// agent only dials out: masters and other nodes reach it through that connection, and node ports are at 127.0.0.1.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
+    /// Have a master compile modules for this machine's processor, and take its signed code. What no master compiles
+    /// is compiled here.
+    #[arg(long, conflicts_with = "container_runtime_endpoint")]
+    pub compile_on_master: bool,
     /// Drive this CRI runtime instead of the built-in one.
     #[arg(long, value_name = "unix:///…")]
     pub container_runtime_endpoint: Option<String>,

@@ -1,0 +1,97 @@
+//! The device's side: it takes nothing but what the cluster has signed for the module that it asked about.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use coracle_images::{Digest, Store};
+use coracle_pki::code::Compiled;
+use coracle_runtime::remote::RemoteCompiler;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+
+use super::{PREFIX, SIGNATURE};
+
+/// How long a device waits for its code, behind all others of its fleet.
+const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+/// The longest pause before a master that is busy is asked again.
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Bytes of code that are read.
+const CODE_BYTES_MAX: usize = 1 << 30;
+
+/// The master, as a device's compiler.
+pub(crate) struct Master {
+    /// As the node.
+    pub(crate) client: kube::Client,
+    /// The cluster's authority, PEM.
+    pub(crate) ca_pem: String,
+}
+
+impl RemoteCompiler for Master {
+    fn compile<'a>(&'a self, images: &'a Store, module: Digest, target: &'a str) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        async move {
+            let fetched = tokio::time::timeout(WAIT_MAX, self.fetch(images, module, target)).await;
+            fetched.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| format!("{error:#}"))
+        }
+        .boxed()
+    }
+}
+
+impl Master {
+    async fn fetch(&self, images: &Store, module: Digest, target: &str) -> Result<Vec<u8>> {
+        let (path, mut is_sent) = (format!("{PREFIX}{module}/{target}"), false);
+        loop {
+            let mut answer = self.ask(Request::get(&path).body(Vec::new())?).await?;
+            if answer.status() == StatusCode::NOT_FOUND && !is_sent {
+                let images = images.clone();
+                let wasm = tokio::task::spawn_blocking(move || images.module(&module)).await??;
+                answer = self.ask(Request::put(&path).body(wasm.to_vec())?).await?;
+                is_sent = answer.status() == StatusCode::ACCEPTED;
+            }
+            match answer.status() {
+                StatusCode::OK => return self.verified(answer, module, target),
+                StatusCode::ACCEPTED => {}
+                StatusCode::TOO_MANY_REQUESTS => tokio::time::sleep(BUSY_PAUSE_MAX.mul_f32(rand::random())).await,
+                status => bail!("{status}: {}", String::from_utf8_lossy(answer.body())),
+            }
+        }
+    }
+
+    async fn ask(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>> {
+        let (head, body) = self.client.send(request.map(Into::into)).await?.into_parts();
+        let body = Limited::new(body, CODE_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
+        Ok(Response::from_parts(head, body.to_bytes().into()))
+    }
+
+    fn verified(&self, answer: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
+        let signature = hex::decode(answer.headers().get(SIGNATURE).context("the code is not signed")?)?;
+        let compiled = Compiled { module: module.as_bytes(), target, code: answer.body() };
+        ensure!(compiled.is_signed(&signature, &self.ca_pem), "the code is not signed by this cluster");
+        tracing::info!(%module, "a master has compiled this");
+        Ok(answer.into_body())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_pki::Pki;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn code_is_taken_only_with_the_signature_of_the_cluster() {
+        let (own, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
+        let (images, module) = (Store::open(None).unwrap(), Digest::of(b"module"));
+        let compiled = Compiled { module: module.as_bytes(), target: "t", code: b"code" };
+        for (signer, is_taken) in [(&own, true), (&other, false)] {
+            let signature = hex::encode(compiled.sign(signer).unwrap());
+            let server = tower::service_fn(move |_| {
+                let code = kube::client::Body::from(b"code".to_vec());
+                std::future::ready(Response::builder().header(SIGNATURE, &signature).body(code))
+            });
+            let master = Master { client: kube::Client::new(server, "default"), ca_pem: own.ca_pem().to_owned() };
+            assert_eq!(master.compile(&images, module, "t").await.is_ok(), is_taken);
+        }
+    }
+}

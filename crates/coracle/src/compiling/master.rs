@@ -1,0 +1,184 @@
+//! The master's side: one compiler at a time, and a cache of what it has made.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::response::IntoResponse as _;
+use coracle_apiserver::config::{Access, Mount};
+use coracle_images::{CodeCache, Digest};
+use coracle_pki::Pki;
+use coracle_pki::code::Compiled;
+use coracle_runtime::remote::ForeignTarget;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http::{Method, Request, Response, StatusCode};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::{PREFIX, SIGNATURE};
+
+/// Modules that arrive, wait or are compiled at a time; each is in memory. Further ones get 429.
+const MODULES_MAX: usize = 4;
+/// Devices that fetch code at a time, which is in memory too. Further ones get 429.
+const DOWNLOADS_MAX: usize = 16;
+/// Bytes of a module. A device compiles a larger one itself.
+const MODULE_BYTES_MAX: usize = 256 << 20;
+/// How long a module may take to arrive.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long a request waits for the compiler before it is told to ask again.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+type Answer = Result<Response<Body>, (StatusCode, String)>;
+type Job = Shared<BoxFuture<'static, Result<(), String>>>;
+
+/// Compiles for devices. Touches no disk before the first one asks.
+pub(crate) struct Compiler(Arc<Inner>);
+
+struct Inner {
+    pki: Arc<Pki>,
+    dir: PathBuf,
+    modules: Arc<Semaphore>,
+    downloads: Arc<Semaphore>,
+    turn: Semaphore,
+    /// By module and target.
+    jobs: Mutex<HashMap<(Digest, String), Job>>,
+}
+
+/// The code that a request is about.
+struct Order {
+    module: Digest,
+    target_name: String,
+    target: ForeignTarget,
+}
+
+/// Code on its way.
+struct Download {
+    code: Vec<u8>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Download {
+    fn as_ref(&self) -> &[u8] {
+        &self.code
+    }
+}
+
+impl Compiler {
+    /// Signs as the authority of `pki`, and keeps code in `dir`.
+    pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
+        let modules = Arc::new(Semaphore::new(MODULES_MAX));
+        Self(Arc::new(Inner { pki, dir, modules, downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)), turn: Semaphore::new(1), jobs: Mutex::default() }))
+    }
+
+    async fn route(&self, access: Access<'_>, request: Request<Body>) -> Answer {
+        if !access.user().in_group("system:nodes") {
+            return Err((StatusCode::FORBIDDEN, "code is compiled for nodes only".to_owned()));
+        }
+        let order = Order::parse(request.uri().path()).map_err(unprocessable)?;
+        match *request.method() {
+            Method::GET => Arc::clone(&self.0).get(order).await,
+            Method::PUT => Arc::clone(&self.0).put(order, request.into_body()).await,
+            _ => Ok(StatusCode::METHOD_NOT_ALLOWED.into_response()),
+        }
+    }
+}
+
+impl Mount for Compiler {
+    fn serves(&self, path: &str) -> bool {
+        path.starts_with(PREFIX)
+    }
+
+    fn answer<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+        async move { self.route(access, request).await.into_response() }.boxed()
+    }
+
+    fn refuse(&self) -> Response<Body> {
+        StatusCode::UNAUTHORIZED.into_response()
+    }
+}
+
+impl Order {
+    fn parse(path: &str) -> Result<Self, String> {
+        let (module, target) = path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+        let module = module.parse().map_err(|_| format!("{module:?} is no digest"))?;
+        Ok(Self { module, target_name: target.to_owned(), target: ForeignTarget::parse(target)? })
+    }
+
+    fn key(&self) -> (Digest, String) {
+        (self.module, self.target_name.clone())
+    }
+}
+
+impl Inner {
+    async fn get(self: Arc<Self>, order: Order) -> Answer {
+        let job = self.jobs().get(&order.key()).cloned();
+        if let Some(job) = job {
+            let Ok(outcome) = timeout(WAIT_MAX, job).await else { return Ok(StatusCode::ACCEPTED.into_response()) };
+            outcome.map_err(unprocessable)?;
+        }
+        let Ok(permit) = Arc::clone(&self.downloads).try_acquire_owned() else {
+            return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
+        };
+        let signed = move || {
+            let Some(code) = self.cache()?.get(&order.module, order.target.key()) else {
+                return Ok(StatusCode::NOT_FOUND.into_response());
+            };
+            let compiled = Compiled { module: order.module.as_bytes(), target: &order.target_name, code: &code };
+            let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
+            Ok(([(SIGNATURE, hex::encode(signature))], Bytes::from_owner(Download { code, _permit: permit })).into_response())
+        };
+        blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))
+    }
+
+    async fn put(self: Arc<Self>, order: Order, body: Body) -> Answer {
+        let Ok(permit) = Arc::clone(&self.modules).try_acquire_owned() else {
+            return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
+        };
+        let wasm = timeout(UPLOAD_TIMEOUT, to_bytes(body, MODULE_BYTES_MAX)).await;
+        let wasm = wasm.map_err(unprocessable)?.map_err(unprocessable)?;
+        let hashed = wasm.clone();
+        if blocking(move || Ok(Digest::of(&hashed))).await != Ok(order.module) {
+            return Err(unprocessable("this is not the module of that digest"));
+        }
+        let this = Arc::clone(&self);
+        self.jobs().entry(order.key()).or_insert_with(|| {
+            // In a task, which goes on when the device's link breaks.
+            let task = tokio::spawn(async move {
+                let (key, _permit) = (order.key(), permit);
+                let outcome = Arc::clone(&this).compile(order, wasm).await;
+                this.jobs().remove(&key);
+                outcome
+            });
+            task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared()
+        });
+        Ok(StatusCode::ACCEPTED.into_response())
+    }
+
+    async fn compile(self: Arc<Self>, order: Order, wasm: Bytes) -> Result<(), String> {
+        let code = {
+            let _turn = self.turn.acquire().await;
+            order.target.compile(&wasm).await?
+        };
+        blocking(move || self.cache()?.put(&order.module, order.target.key(), &code).map_err(|error| error.to_string())).await
+    }
+
+    fn cache(&self) -> Result<CodeCache, String> {
+        CodeCache::open(Some(&self.dir)).map_err(|error| error.to_string())
+    }
+
+    fn jobs(&self) -> std::sync::MutexGuard<'_, HashMap<(Digest, String), Job>> {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
+    spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+fn unprocessable(why: impl ToString) -> (StatusCode, String) {
+    (StatusCode::UNPROCESSABLE_ENTITY, why.to_string())
+}

@@ -1,0 +1,21 @@
+//! A master compiles for devices that ask it to, and signs the code.
+//!
+//! Below `/coracle/v1/code/{digest of the module}/{target}`, for nodes only:
+//!
+//! | request | answer |
+//! |---|---|
+//! | `GET` | 200 with the code, and the signature in a header; 202 while it is compiled; 404 without the module |
+//! | `PUT` of the module | 202 |
+//!
+//! 429 says that the master has enough to do, and 422 why the module cannot be compiled. The first device of a fleet sends the module, whichever registry it has it
+//! from, and the others only fetch.
+
+mod device;
+mod master;
+
+pub(crate) use device::Master;
+pub(crate) use master::Compiler;
+
+const PREFIX: &str = "/coracle/v1/code/";
+/// The header with the signature, in hexadecimal.
+const SIGNATURE: &str = "coracle-signature";
