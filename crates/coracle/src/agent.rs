@@ -63,6 +63,8 @@ pub struct AgentClients {
     pub proxy: kube::Client,
     /// What the proxy watches.
     pub proxy_informers: Informers,
+    /// The other nodes, where those informers have only this one.
+    pub directory: Option<coracle_proxy::NodeDirectory>,
     /// What the kubelet follows, unless it is to watch by itself.
     pub kubelet_informers: Option<NodeInformers>,
 }
@@ -155,7 +157,8 @@ impl Agent {
             checkpoint: outlives_masters.then(|| config.dir.join("routing.pb")),
             cluster_domain: CLUSTER_DOMAIN.into(),
         };
-        let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers);
+        let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers)
+            .with_directory(clients.directory);
         tasks.spawn("proxy", proxy.run(stop.clone()));
         let node_name = config.node_name;
         Ok(Self { node_name, kubelet: handle, fabric, tasks, runtime_tasks, stop, runtime_stop })

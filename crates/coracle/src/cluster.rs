@@ -358,6 +358,7 @@ impl Cluster {
             node: self.server().client(node, &agent("kubelet")),
             proxy,
             proxy_informers: informers.clone(),
+            directory: None,
             kubelet_informers: Some(NodeInformers::shared(informers, &config.node_name)),
         };
         let (switch, images, clock) =

@@ -37,7 +37,8 @@ impl Heartbeats {
             seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
             for turn in (0..PERIOD_S).cycle() {
                 seconds.tick().await;
-                let mut due = self.api.hub().kubelets(HEARD_WITHIN).await;
+                self.api.hub().dialled().await;
+                let mut due = self.api.hub().kubelets(HEARD_WITHIN);
                 due.retain(|node| turns.hash_one(node) % PERIOD_S == turn);
                 let nodes = self.informers.get::<Node>();
                 futures::stream::iter(due)

@@ -15,6 +15,7 @@ mod compiling;
 mod console;
 pub mod controls;
 pub mod datadir;
+mod directory;
 pub mod etcd;
 mod footprint;
 mod heartbeats;

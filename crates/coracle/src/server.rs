@@ -221,6 +221,10 @@ impl Server {
         let clock = config.test_tools.as_ref().map(|tools| tools.clock.clone()).unwrap_or_default();
         let heartbeats = Heartbeats { api: api.clone(), informers: informers.clone(), clock };
         tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
+        tasks.spawn(
+            "directory",
+            crate::directory::publish(api.hub().clone(), informers.clone(), stop.clone()),
+        );
         let mut server = Self {
             admission,
             console,

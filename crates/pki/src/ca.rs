@@ -221,7 +221,8 @@ impl Pki {
 
     /// The authority's signature over a message, which must be nothing that X.509 signs.
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        rcgen::SigningKey::sign(self.ca.issuer.key(), message).map_err(|source| certificate("a signature", source))
+        rcgen::SigningKey::sign(self.ca.issuer.key(), message)
+            .map_err(|source| certificate("a signature", source))
     }
 
     /// Another master's keys, in memory.

@@ -41,7 +41,13 @@ impl Compiled<'_> {
 
     /// It begins with a letter, and so is no DER sequence: this signature can never be taken for a certificate's.
     fn message(&self) -> Vec<u8> {
-        [b"coracle compiled code\0", &self.module[..], digest(&SHA256, self.code).as_ref(), self.target.as_bytes()].concat()
+        [
+            b"coracle compiled code\0",
+            &self.module[..],
+            digest(&SHA256, self.code).as_ref(),
+            self.target.as_bytes(),
+        ]
+        .concat()
     }
 }
 

@@ -362,7 +362,8 @@ fn endpoint(object: &discovery::Endpoint, address: IpAddr, port: u16) -> Endpoin
     }
 }
 
-fn node(object: &core::Node) -> Option<Node> {
+/// What routing needs of a Node; none while it has no pod range.
+pub fn node(object: &core::Node) -> Option<Node> {
     let spec = object.spec.as_ref()?;
     let listed = spec.pod_cidrs.as_deref().unwrap_or_default();
     let texts = if listed.is_empty() { spec.pod_cidr.as_slice() } else { listed };

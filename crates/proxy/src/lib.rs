@@ -37,9 +37,10 @@ use coracle_plan::networkpolicy::Rules;
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::ACTIVATION;
 use coracle_plan::services::{self, Routing, SERVICE_NAME, node_matters, routing};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -98,12 +99,22 @@ pub struct Service {
     config: Config,
     client: kube::Client,
     informers: Informers,
+    directory: Option<NodeDirectory>,
 }
+
+/// All nodes of the cluster, sorted by name; `None` until they are known.
+pub type NodeDirectory = watch::Receiver<Option<Vec<services::Node>>>;
 
 impl Service {
     /// A proxy that has not started. The informers may be shared with other components.
     pub fn new(config: Config, client: kube::Client, informers: Informers) -> Self {
-        Self { config, client, informers }
+        Self { config, client, informers, directory: None }
+    }
+
+    /// Takes the nodes from `directory`, if there is one. The informer of Nodes needs only this node then.
+    #[must_use]
+    pub fn with_directory(self, directory: Option<NodeDirectory>) -> Self {
+        Self { directory, ..self }
     }
 
     /// Keeps the network in step with the cluster until `shutdown`.
@@ -116,7 +127,7 @@ impl Service {
     }
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let cluster = Cluster::new(&self.informers);
+        let cluster = Cluster::new(&self.informers, self.directory);
         let policies = Policies::new(&self.informers);
         let checkpoint = self.config.checkpoint.clone().map(|path| Arc::new(Checkpoint::new(path)));
         let work = async {
@@ -156,19 +167,28 @@ struct Cluster {
     services: Informer<KubeService>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
+    directory: Option<NodeDirectory>,
 }
 
 impl Cluster {
-    fn new(informers: &Informers) -> Self {
-        Self { services: informers.get(), slices: informers.get(), nodes: informers.get() }
+    fn new(informers: &Informers, directory: Option<NodeDirectory>) -> Self {
+        Self { services: informers.get(), slices: informers.get(), nodes: informers.get(), directory }
     }
 
     async fn synced(&self) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
+        if let Some(mut directory) = self.directory.clone() {
+            // Fails only when the process stops.
+            let _ = directory.wait_for(Option::is_some).await;
+        }
     }
 
     fn routing(&self) -> Routing {
-        routing(&self.services.list(), &self.slices.list(), &self.nodes.list())
+        let mut routing = routing(&self.services.list(), &self.slices.list(), &self.nodes.list());
+        if let Some(nodes) = self.directory.as_ref().and_then(|directory| directory.borrow().clone()) {
+            routing.nodes = nodes;
+        }
+        routing
     }
 
     /// The Service of a slice, if it scales to zero.
@@ -196,6 +216,7 @@ impl Cluster {
             services: self.services.subscribe(),
             slices: self.slices.subscribe(),
             nodes: self.nodes.subscribe(),
+            directory: self.directory.clone(),
         }
     }
 }
@@ -205,6 +226,7 @@ struct Changes {
     services: Subscription<KubeService>,
     slices: Subscription<EndpointSlice>,
     nodes: Subscription<Node>,
+    directory: Option<NodeDirectory>,
 }
 
 /// The informers have been shut down.
@@ -217,6 +239,7 @@ impl Changes {
             tokio::select! {
                 change = self.services.next() => return change.map(|_| None).ok_or(Ended),
                 change = self.slices.next() => return Ok(Some(Arc::clone(change.ok_or(Ended)?.object()))),
+                Some(Ok(())) = OptionFuture::from(self.directory.as_mut().map(NodeDirectory::changed)) => return Ok(None),
                 change = self.nodes.next() => if matters(&change.ok_or(Ended)?) {
                     return Ok(None);
                 },

@@ -81,7 +81,8 @@ fn compile_input() -> wasmtime::Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
-    let for_other = std::env::args().nth(1).map(|processor| engine::to_compile_for(&processor)).transpose()?;
+    let for_other =
+        std::env::args().nth(1).map(|processor| engine::to_compile_for(&processor)).transpose()?;
     let engine = Engine::new(&for_other.unwrap_or_else(engine::to_compile))?;
     let code = if wasmparser::Parser::is_component(&wasm) {
         engine.precompile_component(&wasm)?

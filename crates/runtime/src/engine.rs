@@ -139,12 +139,16 @@ pub(crate) fn to_compile_for(processor: &str) -> wasmtime::Result<Config> {
         let flags: &[&str] = match (architecture, feature) {
             ("x86_64", "sse42") => &["cmpxchg16b", "sse3", "ssse3", "sse41", "sse42"],
             ("x86_64", "avx512") => &["avx512f", "avx512dq", "avx512vl"],
-            ("x86_64", "avx" | "avx2" | "fma" | "bmi1" | "bmi2" | "lzcnt" | "popcnt") | ("aarch64", "lse" | "fp16") => &[feature],
+            ("x86_64", "avx" | "avx2" | "fma" | "bmi1" | "bmi2" | "lzcnt" | "popcnt")
+            | ("aarch64", "lse" | "fp16") => &[feature],
             ("aarch64", "paca") => &["pauth"],
             _ => wasmtime::bail!("{architecture} has no feature {feature:?}"),
         };
         for flag in flags {
-            #[expect(unsafe_code, reason = "wasmtime has no safe way to name the features of another processor")]
+            #[expect(
+                unsafe_code,
+                reason = "wasmtime has no safe way to name the features of another processor"
+            )]
             // SAFETY: these flags only allow instructions, and wasmtime loads no code whose flags the processor lacks.
             unsafe {
                 config.cranelift_flag_enable(&format!("has_{flag}"));

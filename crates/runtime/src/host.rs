@@ -217,9 +217,17 @@ impl Host {
         Ok((self.compile(images, module).await?, false))
     }
 
-    async fn fetch(self: &Arc<Self>, compiler: &dyn RemoteCompiler, images: &coracle_images::Store, module: &Digest) -> Result<Code, ProgramError> {
+    async fn fetch(
+        self: &Arc<Self>,
+        compiler: &dyn RemoteCompiler,
+        images: &coracle_images::Store,
+        module: &Digest,
+    ) -> Result<Code, ProgramError> {
         let (host, images, module) = (Arc::clone(self), images.clone(), *module);
-        let code = compiler.compile(&images, module, &remote::name_of(&self.target)).await.map_err(ProgramError::Compile)?;
+        let code = compiler
+            .compile(&images, module, &remote::name_of(&self.target))
+            .await
+            .map_err(ProgramError::Compile)?;
         in_thread(move || Code::keep(host.engine(), &code, images.code(), &module, &host.target)).await
     }
 

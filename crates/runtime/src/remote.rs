@@ -17,7 +17,12 @@ pub trait RemoteCompiler: Send + Sync {
     ///
     /// The code is run as it is, outside of any sandbox. An implementation must prove that it is what
     /// [`ForeignTarget::compile`] made of this very module.
-    fn compile<'a>(&'a self, images: &'a Store, module: Digest, target: &'a str) -> BoxFuture<'a, Result<Vec<u8>, String>>;
+    fn compile<'a>(
+        &'a self,
+        images: &'a Store,
+        module: Digest,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<u8>, String>>;
 }
 
 /// Has every runtime of this process ask `compiler` before it compiles by itself. The first call counts.
@@ -77,7 +82,9 @@ mod tests {
     #[test]
     fn there_is_a_compiler_for_either_processor() {
         // The fields of an ELF header that say EM_X86_64 and EM_AARCH64.
-        for (processor, machine) in [("x86_64.sse42.avx.avx2.avx512", [62, 0]), ("aarch64.lse.paca.fp16", [183, 0])] {
+        for (processor, machine) in
+            [("x86_64.sse42.avx.avx2.avx512", [62, 0]), ("aarch64.lse.paca.fp16", [183, 0])]
+        {
             let engine = Engine::new(&engine::to_compile_for(processor).unwrap()).unwrap();
             assert_eq!(engine.precompile_module(b"\0asm\x01\0\0\0").unwrap()[18..20], machine);
         }

@@ -8,6 +8,7 @@
 //! - `wire`: paths, lines and windows;
 //! - `agent`: choosing a master, noticing that it is gone, and replacing it;
 //! - `hub`: who may open what, and finding the master that has a node's uplink;
+//! - [`Directory`]: where the other nodes are;
 //! - [`Dialer`]: TCP by a proxy where the environment names one, or a stream of an uplink.
 //!
 //! # The protocol
@@ -20,6 +21,7 @@
 //! | `/control/{ports}` | everybody, once | heartbeats, and offers of streams for the ports of the caller's node |
 //! | `/offers/{id}` | who got the offer | whoever asked for that stream |
 //! | `/api` | a node | the API server of this master |
+//! | `/directory` | a node | the directory |
 //! | `/nodes/{name}/network` | a node, a master | the network of that node |
 //! | `/nodes/{name}/kubelet` | a master | the kubelet of that node |
 //!
@@ -33,6 +35,7 @@
 
 mod agent;
 mod dialer;
+mod directory;
 mod error;
 mod hub;
 mod stream;
@@ -42,6 +45,7 @@ mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
 pub use dialer::{Dialed, Dialer, connect};
+pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use stream::{BoxIo, Io};

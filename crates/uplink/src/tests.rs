@@ -172,7 +172,7 @@ async fn a_node_opens_only_networks_and_only_so_many() {
 
     let thief = cluster.dial("thief", &[&master]);
     assert!(thief.open_api().await.err().unwrap().to_string().ends_with("revoked"));
-    let mut kubelets = master.hub.kubelets(Duration::MAX).await;
+    let mut kubelets = master.hub.kubelets(Duration::MAX);
     kubelets.sort();
     assert_eq!(kubelets, ["a", "b"]);
 }

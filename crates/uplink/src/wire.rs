@@ -54,6 +54,7 @@ pub(crate) enum Target {
     Control(Vec<Port>),
     Offer(u64),
     Api,
+    Directory,
     Node(String, Port),
 }
 
@@ -63,6 +64,7 @@ impl Target {
         match segments[..] {
             ["control", ports] => Some(Self::Control(ports.split(',').filter_map(Port::parse).collect())),
             ["offers", id] => id.parse().ok().map(Self::Offer),
+            ["directory"] => Some(Self::Directory),
             ["api"] => Some(Self::Api),
             ["nodes", node, port] => Some(Self::Node(node.to_owned(), Port::parse(port)?)),
             _ => None,
@@ -90,6 +92,7 @@ impl fmt::Display for Target {
                 write!(f, "/control/{}", names.join(","))
             }
             Self::Offer(id) => write!(f, "/offers/{id}"),
+            Self::Directory => f.write_str("/directory"),
             Self::Api => f.write_str("/api"),
             Self::Node(node, port) => write!(f, "/nodes/{node}/{}", port.name()),
         }
@@ -155,6 +158,7 @@ mod tests {
             ("/control/", Target::Control(Vec::new())),
             ("/offers/7", Target::Offer(7)),
             ("/api", Target::Api),
+            ("/directory", Target::Directory),
             ("/nodes/a.b/network", Target::Node("a.b".into(), Port::Network)),
         ] {
             assert_eq!((target.to_string().as_str(), Target::parse(path)), (path, Some(target.clone())));

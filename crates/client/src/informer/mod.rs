@@ -143,6 +143,16 @@ impl Informers {
         self.select(Selection { namespace: Some(namespace.to_owned()), ..Selection::default() })
     }
 
+    /// From now on [`Informers::get`] of `K` gives only those that match the field selector: for a process whose
+    /// components need no others, and could not afford them.
+    pub fn restrict<K: Object>(&self, fields: &str)
+    where
+        K::DynamicType: Default,
+    {
+        let informer = self.get_filtered::<K>(None, Some(fields));
+        self.shared.started.lock().insert((TypeId::of::<K>(), Selection::default()), Box::new(informer));
+    }
+
     fn select<K: Object>(&self, selection: Selection) -> Informer<K>
     where
         K::DynamicType: Default,

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use coracle_client::{ApiServers, Informers};
 use coracle_pki::{Credential, Pki, tls};
 use coracle_uplink::Port;
+use k8s_openapi::api::core::v1::Node;
 use kube::config::Kubeconfig;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -90,6 +91,10 @@ async fn run(
     let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
     let proxy = proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
+    let directory = uplink.clone().map(|uplink| {
+        proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
+        crate::directory::follow(uplink, proxy.clone(), stop.clone())
+    });
     let following = api_servers::follow(
         membership.servers.clone(),
         proxy_informers.clone(),
@@ -97,7 +102,7 @@ async fn run(
         stop.clone(),
     );
     let own_node = (node.clone(), proxy_informers.get());
-    let clients = AgentClients { node, proxy, proxy_informers, kubelet_informers: None };
+    let clients = AgentClients { node, proxy, proxy_informers, directory, kubelet_informers: None };
     let images = puller(open_images(Some(&dir.path().join("images")))?, dir.path());
     let config = AgentConfig {
         dir: dir.path().join(&node_name),

@@ -29,7 +29,12 @@ pub(crate) struct Master {
 }
 
 impl RemoteCompiler for Master {
-    fn compile<'a>(&'a self, images: &'a Store, module: Digest, target: &'a str) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+    fn compile<'a>(
+        &'a self,
+        images: &'a Store,
+        module: Digest,
+        target: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<u8>, String>> {
         async move {
             let fetched = tokio::time::timeout(WAIT_MAX, self.fetch(images, module, target)).await;
             fetched.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| format!("{error:#}"))
@@ -52,7 +57,9 @@ impl Master {
             match answer.status() {
                 StatusCode::OK => return self.verified(answer, module, target),
                 StatusCode::ACCEPTED => {}
-                StatusCode::TOO_MANY_REQUESTS => tokio::time::sleep(BUSY_PAUSE_MAX.mul_f32(rand::random())).await,
+                StatusCode::TOO_MANY_REQUESTS => {
+                    tokio::time::sleep(BUSY_PAUSE_MAX.mul_f32(rand::random())).await
+                }
                 status => bail!("{status}: {}", String::from_utf8_lossy(answer.body())),
             }
         }
@@ -90,7 +97,8 @@ mod tests {
                 let code = kube::client::Body::from(b"code".to_vec());
                 std::future::ready(Response::builder().header(SIGNATURE, &signature).body(code))
             });
-            let master = Master { client: kube::Client::new(server, "default"), ca_pem: own.ca_pem().to_owned() };
+            let master =
+                Master { client: kube::Client::new(server, "default"), ca_pem: own.ca_pem().to_owned() };
             assert_eq!(master.compile(&images, module, "t").await.is_ok(), is_taken);
         }
     }

@@ -71,7 +71,14 @@ impl Compiler {
     /// Signs as the authority of `pki`, and keeps code in `dir`.
     pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
         let modules = Arc::new(Semaphore::new(MODULES_MAX));
-        Self(Arc::new(Inner { pki, dir, modules, downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)), turn: Semaphore::new(1), jobs: Mutex::default() }))
+        Self(Arc::new(Inner {
+            pki,
+            dir,
+            modules,
+            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            turn: Semaphore::new(1),
+            jobs: Mutex::default(),
+        }))
     }
 
     async fn route(&self, access: Access<'_>, request: Request<Body>) -> Answer {
@@ -103,7 +110,8 @@ impl Mount for Compiler {
 
 impl Order {
     fn parse(path: &str) -> Result<Self, String> {
-        let (module, target) = path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+        let (module, target) =
+            path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
         let module = module.parse().map_err(|_| format!("{module:?} is no digest"))?;
         Ok(Self { module, target_name: target.to_owned(), target: ForeignTarget::parse(target)? })
     }
@@ -117,7 +125,9 @@ impl Inner {
     async fn get(self: Arc<Self>, order: Order) -> Answer {
         let job = self.jobs().get(&order.key()).cloned();
         if let Some(job) = job {
-            let Ok(outcome) = timeout(WAIT_MAX, job).await else { return Ok(StatusCode::ACCEPTED.into_response()) };
+            let Ok(outcome) = timeout(WAIT_MAX, job).await else {
+                return Ok(StatusCode::ACCEPTED.into_response());
+            };
             outcome.map_err(unprocessable)?;
         }
         let Ok(permit) = Arc::clone(&self.downloads).try_acquire_owned() else {
@@ -127,9 +137,11 @@ impl Inner {
             let Some(code) = self.cache()?.get(&order.module, order.target.key()) else {
                 return Ok(StatusCode::NOT_FOUND.into_response());
             };
-            let compiled = Compiled { module: order.module.as_bytes(), target: &order.target_name, code: &code };
+            let compiled =
+                Compiled { module: order.module.as_bytes(), target: &order.target_name, code: &code };
             let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
-            Ok(([(SIGNATURE, hex::encode(signature))], Bytes::from_owner(Download { code, _permit: permit })).into_response())
+            Ok(([(SIGNATURE, hex::encode(signature))], Bytes::from_owner(Download { code, _permit: permit }))
+                .into_response())
         };
         blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))
     }
@@ -163,7 +175,10 @@ impl Inner {
             let _turn = self.turn.acquire().await;
             order.target.compile(&wasm).await?
         };
-        blocking(move || self.cache()?.put(&order.module, order.target.key(), &code).map_err(|error| error.to_string())).await
+        blocking(move || {
+            self.cache()?.put(&order.module, order.target.key(), &code).map_err(|error| error.to_string())
+        })
+        .await
     }
 
     fn cache(&self) -> Result<CodeCache, String> {
@@ -175,7 +190,9 @@ impl Inner {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
     spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
 use crate::dialer::connect;
+use crate::directory::Directory;
 use crate::error::Error;
 use crate::stream::BoxIo;
 use crate::wire::{Port, Target};
@@ -26,6 +27,8 @@ const BACKLOG_MAX: usize = 128;
 const CONNECTING_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a master that takes no uplinks may take to accept a plain connection.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after the stream of the directory has broken on a connection that lives.
+const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
 
 /// How an uplink is dialled.
 #[derive(Clone)]
@@ -165,6 +168,28 @@ impl Uplink {
         match self.settled().await {
             State::Local(open) => open(node.to_owned(), port).await,
             state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
+        }
+    }
+
+    /// Calls `updated` with the directory, and again after each change, whichever master is connected. Returns only
+    /// where the masters take no uplinks, and so have none.
+    pub async fn follow_directory(&self, mut updated: impl FnMut(&Directory)) {
+        let (mut directory, mut states) = (Directory::default(), self.0.state.subscribe());
+        loop {
+            let state = states.borrow_and_update().clone();
+            match state {
+                State::Unsupported(_) | State::Local(_) => return,
+                State::Connecting | State::Offline(_) => {}
+                State::Connected(opener) => {
+                    if let Ok(stream) = opener.open(&Target::Directory).await
+                        && let Err(error) = directory.follow(Box::new(stream), &mut updated).await
+                    {
+                        tracing::debug!(%error, "the stream of the directory broke");
+                    }
+                }
+            }
+            // At once with the next connection, and after a pause on the same.
+            let _ = tokio::time::timeout(DIRECTORY_RETRY, states.changed()).await;
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{Caller, Hub};
+use crate::directory;
 use crate::error::Error;
 use crate::stream::{BoxIo, Stream};
 use crate::wire::{self, Notice, Port, Target};
@@ -163,9 +164,12 @@ impl Connection {
             (Caller::Refused(why), _) => Err(refused(why)),
             (_, Some(Target::Control(ports))) => self.control(&ports, opening).await,
             (_, Some(Target::Offer(id))) => self.take_offer(id, opening),
+            (Caller::Node(_), Some(Target::Directory)) => self.directory(opening).await,
             (Caller::Node(_), Some(Target::Api)) => self.open_api(opening),
             (Caller::Node(_), Some(Target::Node(node, port @ Port::Network)))
-            | (Caller::Master, Some(Target::Node(node, port))) => self.relay(&node, port, opening).await,
+            | (Caller::Master, Some(Target::Node(node, port))) => {
+                Box::pin(self.relay(&node, port, opening)).await
+            }
             _ => Err(refused("this caller may not open that stream")),
         };
         if let Err(error) = served {
@@ -216,10 +220,23 @@ impl Connection {
     }
 
     fn open_api(&self, opening: Opening<'_>) -> Result<(), Error> {
+        (self.api)(self.accept_counted(opening)?);
+        Ok(())
+    }
+
+    async fn directory(&self, opening: Opening<'_>) -> Result<(), Error> {
+        let served =
+            Box::pin(directory::serve(self.accept_counted(opening)?, self.hub.0.directory.subscribe()));
+        if let Err(error) = served.await {
+            tracing::debug!(caller = ?self.caller, %error, "a stream of the directory broke");
+        }
+        Ok(())
+    }
+
+    fn accept_counted(&self, opening: Opening<'_>) -> Result<BoxIo, Error> {
         let permit = Arc::clone(&self.api_streams).try_acquire_owned();
         let permit = permit.map_err(|_| refused("this node has too many connections to the API server"))?;
-        (self.api)(Box::new(opening.accept()?.holding(permit)));
-        Ok(())
+        Ok(Box::new(opening.accept()?.holding(permit)))
     }
 
     /// Copies between the caller and a node. A reader that is behind stops the writer at the far end, since what is

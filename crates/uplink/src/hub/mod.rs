@@ -20,6 +20,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::connection::Attachment;
 use crate::agent::{Config, Listeners, Uplink};
+use crate::directory::Published;
 use crate::error::Error;
 use crate::stream::{BoxIo, Io};
 use crate::wire::Port;
@@ -55,6 +56,7 @@ struct Inner {
     peers: Mutex<HashMap<SocketAddr, Option<(Uplink, DropGuard)>>>,
     peer_tls: rustls::ClientConfig,
     ready: watch::Sender<bool>,
+    directory: watch::Sender<Published>,
     relays: Arc<Semaphore>,
 }
 
@@ -80,6 +82,7 @@ impl Hub {
             peers: Mutex::default(),
             peer_tls,
             ready: watch::Sender::new(true),
+            directory: watch::Sender::default(),
             relays: Arc::new(Semaphore::new(RELAYS_MAX)),
         }))
     }
@@ -180,17 +183,32 @@ impl Hub {
         self.0.ready.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
     }
 
-    /// The nodes whose kubelet has dialled this master and was heard `within` this time; waits until one has dialled.
-    pub async fn kubelets(&self, within: Duration) -> Vec<String> {
+    /// Waits until this master has the uplink of some node in another process.
+    pub async fn dialled(&self) {
         let mut nodes = self.0.nodes.subscribe();
-        let any = nodes.wait_for(|nodes| nodes.keys().any(|(_, port)| *port == Port::Kubelet)).await;
         // `self` keeps the sender alive.
-        let Ok(nodes) = any else { return Vec::new() };
+        let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Dialled(_)))).await;
+    }
+
+    /// The nodes whose kubelet has dialled this master and was heard `within` this time.
+    #[must_use]
+    pub fn kubelets(&self, within: Duration) -> Vec<String> {
+        let nodes = self.0.nodes.borrow();
         let heard = nodes.iter().filter_map(|((node, port), attached)| match attached {
             Attached::Dialled(it) if *port == Port::Kubelet && it.silence() <= within => Some(node.clone()),
             _ => None,
         });
         heard.collect()
+    }
+
+    /// Sets or removes the line of a node in the directory. One with a line break, or of 4 kB, counts as none.
+    pub fn publish(&self, node: &str, line: Option<String>) {
+        self.0.directory.send_if_modified(|published| published.set(node, line));
+    }
+
+    /// Says that every node has its line. Agents get the directory from then on.
+    pub fn complete_directory(&self) {
+        self.0.directory.send_modify(|published| published.is_complete = true);
     }
 
     /// Closes the connections of a node, and with them all that they carry.

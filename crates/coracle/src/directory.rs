@@ -1,0 +1,103 @@
+//! Where the pods of each node are, as masters tell it to agents through their uplinks. A node's line is
+//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS]`; further words are ignored.
+
+use anyhow::Result;
+use coracle_client::{Change, Informers};
+use coracle_plan::services::{self, Node};
+use coracle_proxy::NodeDirectory;
+use coracle_uplink::{Hub, Uplink};
+use k8s_openapi::api::core::v1 as core;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Keeps a master's directory as the Nodes are, from its first uplink until `stop`.
+pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationToken) -> Result<()> {
+    let publishing = async {
+        hub.dialled().await;
+        let nodes = informers.get::<core::Node>();
+        nodes.synced().await;
+        let mut changes = nodes.subscribe();
+        let apply = |change: Change<core::Node>| {
+            let node = services::node(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
+            let name = change.object().metadata.name.as_deref().unwrap_or_default();
+            hub.publish(name, node.as_ref().map(line));
+            if is_revoked(&change) {
+                hub.disconnect(name);
+            }
+        };
+        while let Some(change) = changes.try_next() {
+            apply(change);
+        }
+        hub.complete_directory();
+        while let Some(change) = changes.next().await {
+            apply(change);
+        }
+        stop.cancelled().await;
+    };
+    stop.run_until_cancelled(publishing).await;
+    Ok(())
+}
+
+/// Whether the Node that had this name is gone, or on its way out. Its uplink has to prove itself anew.
+fn is_revoked(change: &Change<core::Node>) -> bool {
+    let now = &change.object().metadata;
+    let is_another = change.old().is_some_and(|old| old.metadata.uid != now.uid);
+    matches!(change, Change::Deleted(_)) || now.deletion_timestamp.is_some() || is_another
+}
+
+/// An agent's copy, until `stop`. Where the masters have no directory, `client` watches all Nodes instead.
+pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
+    let (sender, directory) = watch::channel(None);
+    let tell = move |mut nodes: Vec<Node>| {
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        sender.send_replace(Some(nodes));
+    };
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
+        loop {
+            uplink.follow_directory(|directory| tell(directory.lines().filter_map(parse).collect())).await;
+            let watching = CancellationToken::new();
+            let nodes = Informers::new(client.clone(), watching.clone()).get::<core::Node>();
+            let _watching = watching.drop_guard();
+            let watched = async {
+                nodes.synced().await;
+                let mut changes = nodes.subscribe();
+                loop {
+                    while changes.try_next().is_some() {}
+                    tell(nodes.list().iter().filter_map(|node| services::node(node)).collect());
+                    changes.next().await;
+                }
+            };
+            tokio::select! {
+                () = watched => {}
+                () = uplink.until_connected(true) => {}
+            }
+        }
+    }));
+    directory
+}
+
+fn line(node: &Node) -> String {
+    let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
+    format!("{} {} {}", node.name, cidrs.join(","), node.tunnel_address)
+}
+
+fn parse(line: &str) -> Option<Node> {
+    let mut words = line.split(' ');
+    let name = words.next()?.to_owned();
+    let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
+    Some(Node { name, pod_cidrs, tunnel_address: words.next().unwrap_or_default().to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_keep_their_form() {
+        for text in ["a 10.128.0.0/18 ", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000"] {
+            assert_eq!(line(&parse(text).unwrap()), text);
+        }
+        assert_eq!(parse("a 10.128.0.0/18 192.0.2.1:1 later").unwrap().tunnel_address, "192.0.2.1:1");
+        assert_eq!([parse("a"), parse("a nowhere")], [None, None]);
+    }
+}

@@ -1,0 +1,186 @@
+//! The directory: one line of text for each node, which masters keep up to date on all agents.
+//!
+//! An agent that watched Nodes would get every status of every other node. Here a fleet of thousands costs it a few
+//! hundred bytes when a node comes or goes, and 5 kB when it changes over to another master. The lines are in 256
+//! buckets by a hash of their node's name, and a bucket is sent when its digest is not the agent's.
+//!
+//! The agent sends one line, `{bucket}:{digest}` for each that it has, with spaces between. The master sends
+//! `bucket {bucket} {digest}` and then that bucket's lines, each behind a space; `end` says that the agent has all.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::watch;
+
+use crate::stream::BoxIo;
+
+/// Bytes of a line; a longer one ends the stream.
+const LINE_BYTES_MAX: u64 = 8 * 1024;
+/// Lines of one bucket, which is room for a quarter of a million nodes; more end the stream.
+const BUCKET_LINES_MAX: usize = 1024;
+/// Least time between two updates to an agent, for each node of the directory: a fleet that joins is told in few.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(1);
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+/// A master's directory.
+#[derive(Debug, Default)]
+pub(crate) struct Published {
+    /// Nothing is sent before: an agent would forget the nodes that are not read yet.
+    pub(crate) is_complete: bool,
+    /// The digest, and the lines by node. An empty bucket stays, with the digest 0.
+    buckets: BTreeMap<u8, (u64, BTreeMap<String, String>)>,
+}
+
+impl Published {
+    /// Sets or removes the line of a node; whether that is a change.
+    pub(crate) fn set(&mut self, node: &str, line: Option<String>) -> bool {
+        let (digest, lines) = self.buckets.entry(hash(node).to_le_bytes()[0]).or_default();
+        match line.filter(|line| !line.contains('\n') && line.len() < LINE_BYTES_MAX as usize / 2) {
+            Some(line) => lines.insert(node.to_owned(), line),
+            None => lines.remove(node),
+        };
+        let now = if lines.is_empty() { 0 } else { hash(&*lines) };
+        std::mem::replace(digest, now) != now
+    }
+
+    /// What an agent with these digests lacks; they are the present ones afterwards.
+    fn update(&self, digests: &mut [u64; 256]) -> String {
+        let mut text = String::new();
+        for (index, known) in (0..=u8::MAX).zip(digests) {
+            let bucket = self.buckets.get(&index);
+            let digest = bucket.map_or(0, |(digest, _)| *digest);
+            if std::mem::replace(known, digest) != digest {
+                // A String takes all that is written.
+                let _ = writeln!(text, "bucket {index} {digest:x}");
+                text.extend(
+                    bucket.iter().flat_map(|(_, lines)| lines.values()).flat_map(|line| [" ", line, "\n"]),
+                );
+            }
+        }
+        text + "end\n"
+    }
+
+    fn len(&self) -> u32 {
+        self.buckets.values().map(|(_, lines)| lines.len()).sum::<usize>().try_into().unwrap_or(u32::MAX)
+    }
+}
+
+/// Keeps an agent's directory up to date until the stream breaks.
+pub(crate) async fn serve(stream: BoxIo, mut published: watch::Receiver<Published>) -> io::Result<()> {
+    let (mut stream, mut digests) = (BufReader::with_capacity(256, stream), [0; 256]);
+    for (index, digest) in read_line(&mut stream).await?.split(' ').filter_map(|pair| parse_bucket(pair, ':'))
+    {
+        digests[usize::from(index)] = digest;
+    }
+    loop {
+        let (update, nodes) = {
+            let now = published.wait_for(|it| it.is_complete).await.map_err(io::Error::other)?;
+            (now.update(&mut digests), now.len())
+        };
+        stream.write_all(update.as_bytes()).await?;
+        drop(update);
+        tokio::time::sleep(PAUSE_PER_NODE * nodes).await;
+        tokio::select! {
+            changed = published.changed() => changed.map_err(io::Error::other)?,
+            _ = stream.read_u8() => return Ok(()),
+        }
+    }
+}
+
+/// An agent's copy of the directory.
+#[derive(Debug, Default)]
+pub struct Directory(BTreeMap<u8, (u64, Vec<String>)>);
+
+impl Directory {
+    /// The lines of all nodes, in no order.
+    pub fn lines(&self) -> impl Iterator<Item = &str> {
+        self.0.values().flat_map(|(_, lines)| lines).map(String::as_str)
+    }
+
+    /// Follows a master until the stream breaks, and calls `updated` whenever this is complete again.
+    pub(crate) async fn follow(&mut self, stream: BoxIo, mut updated: impl FnMut(&Self)) -> io::Result<()> {
+        let mut stream = BufReader::new(stream);
+        let known: Vec<String> =
+            self.0.iter().map(|(index, (digest, _))| format!("{index}:{digest:x}")).collect();
+        stream.write_all((known.join(" ") + "\n").as_bytes()).await?;
+        // Apart until `end`: half a bucket must not be kept under the digest of the whole.
+        let (mut arriving, mut current) = (Self::default(), 0);
+        loop {
+            let line = read_line(&mut stream).await?;
+            if let Some((index, digest)) =
+                line.strip_prefix("bucket ").and_then(|rest| parse_bucket(rest, ' '))
+            {
+                current = index;
+                arriving.0.insert(index, (digest, Vec::new()));
+            } else if let Some(line) = line.strip_prefix(' ') {
+                let bucket = arriving.0.get_mut(&current).filter(|(_, lines)| lines.len() < BUCKET_LINES_MAX);
+                bucket.ok_or(io::ErrorKind::InvalidData)?.1.push(line.to_owned());
+            } else if line == "end" {
+                self.0.append(&mut arriving.0);
+                updated(self);
+            }
+        }
+    }
+}
+
+fn parse_bucket(text: &str, separator: char) -> Option<(u8, u64)> {
+    let (index, digest) = text.split_once(separator)?;
+    Some((index.parse().ok()?, u64::from_str_radix(digest, 16).ok()?))
+}
+
+async fn read_line(stream: &mut BufReader<BoxIo>) -> io::Result<String> {
+    let mut line = String::new();
+    stream.take(LINE_BYTES_MAX).read_line(&mut line).await?;
+    line.pop().filter(|end| *end == '\n').ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fleet(nodes: u32) -> Published {
+        let mut published = Published { is_complete: true, ..Published::default() };
+        for node in 0..nodes {
+            published.set(&format!("device-{node}"), Some(format!("device-{node} 10.128.0.0/18")));
+        }
+        published
+    }
+
+    /// The lines that `directory` has after the first update of a master.
+    async fn synced(directory: &mut Directory, published: Published) -> Vec<String> {
+        let ((near, far), (_master, published)) = (tokio::io::duplex(1024), watch::channel(published));
+        let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
+        let updated = |now: &Directory| sender.send(now.lines().map(str::to_owned).collect()).unwrap();
+        tokio::select! {
+            ended = serve(Box::new(far), published) => panic!("{ended:?}"),
+            ended = directory.follow(Box::new(near), updated) => panic!("{ended:?}"),
+            lines = updates.recv() => lines.unwrap(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_copy_becomes_that_of_the_next_master() {
+        let mut directory = Directory::default();
+        assert_eq!(synced(&mut directory, fleet(5000)).await.len(), 5000);
+        assert_eq!(synced(&mut directory, fleet(5001)).await.len(), 5001);
+        assert_eq!(synced(&mut directory, fleet(1)).await, ["device-0 10.128.0.0/18"]);
+    }
+
+    #[test]
+    fn a_change_costs_one_bucket_and_none_costs_nothing() {
+        let (mut published, mut digests) = (fleet(5000), [0; 256]);
+        published.update(&mut digests);
+        assert_eq!(fleet(5000).update(&mut digests), "end\n");
+        assert!(!published.set("device-7", Some("device-7 10.128.0.0/18".to_owned())));
+        assert!(published.set("device-7", None));
+        assert!((100..1500).contains(&published.update(&mut digests).len()));
+    }
+}
