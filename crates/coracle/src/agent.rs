@@ -13,6 +13,7 @@ use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::{Egress, Fabric, NodePortStates, TunnelConfig};
 use coracle_pki::tls::Terms;
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
+use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
 use coracle_uplink::Uplink;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -322,6 +323,7 @@ fn kubelet_config(
     socket: &Path,
     tunnel_address: Option<String>,
 ) -> Result<coracle_kubelet::Config> {
+    let defaults = coracle_kubelet::Config::default();
     Ok(coracle_kubelet::Config {
         node_name: config.node_name.clone(),
         node_ip: config.node_ip,
@@ -330,12 +332,14 @@ fn kubelet_config(
         log_dir: config.dir.join("logs"),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
+        // A device gets a small range of addresses, so that a cluster has room for thousands.
+        pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &Terms::default())?),
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![coracle_apiserver::name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),
         settings: config.settings.clone(),
-        ..coracle_kubelet::Config::default()
+        ..defaults
     })
 }

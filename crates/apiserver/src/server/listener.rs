@@ -58,6 +58,8 @@ const IDLE_MAX: Duration = Duration::from_secs(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the answer to that may take before the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// Uplinks of one node, those among them that it has left and that have not timed out yet. Further ones are closed.
+const UPLINKS_PER_NODE_MAX: u32 = 8;
 /// How long a TLS handshake inside an uplink may take: its node is known, and its link may be bad.
 const UPLINK_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Streams that a client may have reset before we have looked at them; beyond it the connection is
@@ -115,10 +117,18 @@ pub(crate) async fn serve(
 
 /// How many connections each client has open.
 #[derive(Clone, Default)]
-struct Clients(Arc<Mutex<HashMap<IpAddr, u32>>>);
+struct Clients(Arc<Mutex<HashMap<Client, u32>>>);
+
+/// Whom a connection counts for.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Client {
+    Address(IpAddr),
+    /// Once it is the uplink of that node: thousands of devices may be behind one address of their provider.
+    Node(String),
+}
 
 /// One connection among those of its client, until it is dropped.
-struct OneOfClient(Clients, IpAddr);
+struct OneOfClient(Clients, Client);
 
 impl Clients {
     /// A place for one more connection, unless there are `max`.
@@ -127,8 +137,12 @@ impl Clients {
             IpAddr::V4(_) => address,
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX)).into(),
         };
+        self.enter_as(Client::Address(client), max)
+    }
+
+    fn enter_as(&self, client: Client, max: u32) -> Option<OneOfClient> {
         let mut open = self.0.lock();
-        let own = open.entry(client).or_default();
+        let own = open.entry(client.clone()).or_default();
         (*own < max).then(|| {
             *own += 1;
             OneOfClient(self.clone(), client)
@@ -138,7 +152,7 @@ impl Clients {
 
 impl Drop for OneOfClient {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut own) = self.0.0.lock().entry(self.1) {
+        if let Entry::Occupied(mut own) = self.0.0.lock().entry(self.1.clone()) {
             *own.get_mut() -= 1;
             if *own.get() == 0 {
                 own.remove();
@@ -194,7 +208,7 @@ async fn connection(
     address: SocketAddr,
     places: (OwnedSemaphorePermit, OneOfClient),
 ) {
-    let _places = places;
+    let (_permit, place) = places;
     if let Err(error) = stream.set_nodelay(true) {
         tracing::trace!(%address, %error, "TCP_NODELAY was refused");
     }
@@ -205,17 +219,21 @@ async fn connection(
     };
     if accepted.protocol == Protocol::Uplink {
         // Boxed, or every connection would have the room for it.
-        return Box::pin(serve_uplink(shared, accepted)).await;
+        return Box::pin(serve_uplink(shared, accepted, place)).await;
     }
     serve_http(&shared, &shared.http, accepted).await;
 }
 
-async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accepted) {
+async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accepted, mut place: OneOfClient) {
     let caller = match peer.certificate.as_deref() {
         Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Master,
         Some(user) if let Some(node) = node_of(&user.name, &user.groups) => Caller::Node(node.to_owned()),
         _ => Caller::Refused("only nodes have uplinks".to_owned()),
     };
+    if let Caller::Node(node) = &caller {
+        let Some(own) = place.0.enter_as(Client::Node(node.clone()), UPLINKS_PER_NODE_MAX) else { return };
+        drop(std::mem::replace(&mut place, own));
+    }
     let (for_api, address) = (Arc::clone(&shared), peer.address);
     let api = move |stream| {
         let shared = Arc::clone(&for_api);

@@ -33,6 +33,7 @@ pub struct Agent {
     pub node_name: Option<String>,
     /// An address of this machine at which node ports, the gateway, the node API and tunnels listen. Without it the
     /// agent only dials out: masters and other nodes reach it through that connection, and node ports are at 127.0.0.1.
+    /// Such a node takes 250 pods.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
     /// Have a master compile modules for this machine's processor, and take its signed code. What no master compiles

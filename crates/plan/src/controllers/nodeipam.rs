@@ -4,8 +4,10 @@
 //! can be given twice: a node keeps its range for life, and a deleted node's range is free. A node
 //! of which no kubelet has told yet gets none: who made it may have a range in mind. One plan
 //! serves all nodes that lack a range; plans must not be made concurrently.
+//!
+//! A node that takes few pods gets a small range, so that there is room for a fleet of them.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
@@ -17,12 +19,16 @@ use crate::action::{Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 
+/// A node that takes at most so many pods gets a range of [`SMALL_MASK`], as nodes of Kubernetes do by default.
+pub const SMALL_NODE_PODS: u32 = 250;
+const SMALL_MASK: u8 = 24;
+
 /// Where ranges come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     /// All pods' addresses.
     pub cluster: Ipv4Net,
-    /// The prefix length of one node's share.
+    /// The prefix length of one node's share, unless it takes few pods.
     pub node_mask: u8,
 }
 
@@ -39,23 +45,15 @@ pub struct Snapshot {
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    let taken: Vec<Ipv4Net> =
-        snapshot.nodes.iter().flat_map(|node| ranges(node)).filter_map(|r| r.parse().ok()).collect();
-    let exact: HashSet<Ipv4Net> = taken.iter().copied().collect();
-    // Ranges of another mask (given before a change of settings) need a slower look.
-    let odd: Vec<Ipv4Net> =
-        taken.into_iter().filter(|range| range.prefix_len() != snapshot.range.node_mask).collect();
-    let overlaps = |range: &Ipv4Net| {
-        exact.contains(range) || odd.iter().any(|other| other.contains(range) || range.contains(other))
-    };
-    let subnets = snapshot.range.cluster.subnets(snapshot.range.node_mask);
-    let mut free = subnets.into_iter().flatten().filter(|range| !overlaps(range));
+    let taken = snapshot.nodes.iter().flat_map(|node| ranges(node)).filter_map(|range| range.parse().ok());
+    let mut free = Free::of(snapshot.range.cluster, taken);
     for node in snapshot.nodes.iter().filter(|node| ranges(node).is_empty() && is_registered(node)) {
         if object::is_deleting(&node.metadata) {
             continue;
         }
         let name = object::name(&node.metadata);
-        let Some(range) = free.next() else {
+        let mask = snapshot.range.node_mask;
+        let Some(range) = free.take(if is_small(node) { mask.max(SMALL_MASK) } else { mask }) else {
             let message = format!("Node {name} status is now: CIDRNotAvailable");
             let regarding = object::reference(&**node);
             plan.event(regarding, Severity::Warning, "CIDRNotAvailable", message);
@@ -70,6 +68,42 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
         plan.write(Write::merge(&**node, patch));
     }
     plan
+}
+
+/// The addresses that no node has: of each gap the first, and the one behind its last.
+struct Free(BTreeMap<u64, u64>);
+
+impl Free {
+    fn of(cluster: Ipv4Net, taken: impl Iterator<Item = Ipv4Net>) -> Self {
+        let bounds = |range: Ipv4Net| {
+            (u64::from(range.network().to_bits()), u64::from(range.broadcast().to_bits()) + 1)
+        };
+        let ((mut next, end), mut gaps) = (bounds(cluster), BTreeMap::new());
+        let mut taken: Vec<(u64, u64)> = taken.map(bounds).chain([(end, end)]).collect();
+        taken.sort_unstable();
+        for (first, behind) in taken {
+            if next < first.min(end) {
+                gaps.insert(next, first.min(end));
+            }
+            next = next.max(behind);
+        }
+        Self(gaps)
+    }
+
+    /// The first free range of this prefix length.
+    fn take(&mut self, mask: u8) -> Option<Ipv4Net> {
+        let size = 1_u64 << 32_u8.checked_sub(mask)?;
+        let (&gap, &end) = self.0.iter().find(|(gap, end)| gap.next_multiple_of(size) + size <= **end)?;
+        let first = gap.next_multiple_of(size);
+        self.0.remove(&gap);
+        self.0.extend([(gap, first), (first + size, end)].into_iter().filter(|(from, to)| from < to));
+        Ipv4Net::new(u32::try_from(first).ok()?.into(), mask).ok()
+    }
+}
+
+fn is_small(node: &Node) -> bool {
+    let pods = node.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("pods")?.0.parse().ok());
+    pods.is_some_and(|pods: u32| pods <= SMALL_NODE_PODS)
 }
 
 /// Whether a kubelet has written the node's status.
@@ -140,6 +174,25 @@ mod tests {
     fn ranges_of_another_size_are_avoided() {
         let nodes = vec![node("a", Some("10.128.0.0/16")), node("b", None)];
         assert_eq!(given(nodes, "10.128.0.0/9", 18).0, ["10.129.0.0/18"]);
+    }
+
+    #[test]
+    fn nodes_that_take_few_pods_get_small_ranges() {
+        let taking = |pods: &str| {
+            let mut node = (*node(pods, None)).clone();
+            node.status.as_mut().unwrap().capacity = serde_json::from_value(json!({ "pods": pods })).unwrap();
+            Arc::new(node)
+        };
+        let nodes = vec![
+            node("other", Some("192.168.0.0/24")),
+            taking("250"),
+            taking("5k"),
+            taking("251"),
+            taking("110"),
+        ];
+        let expected = ["10.128.0.0/24", "10.128.64.0/18", "10.128.128.0/18", "10.128.1.0/24"];
+        assert_eq!(given(nodes, "10.128.0.0/9", 18).0, expected);
+        assert_eq!(given(vec![taking("250"); 10_000], "10.128.0.0/9", 18).0.len(), 10_000);
     }
 
     #[test]

@@ -1,0 +1,149 @@
+//! A fleet loses one of its three masters: how long until all are back, and how the API answers meanwhile.
+//!
+//! `CORACLE_BENCH_AGENTS` (5,000) agents are in this process. Each has what a real one has towards the masters: its own
+//! certificate and uplink, the directory, two clients and five watches. None has a kubelet.
+#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+
+mod up;
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use coracle_client::{ApiServers, Informers};
+use coracle_pki::{Pki, tls};
+use coracle_uplink::{Port, Uplink};
+use futures::{StreamExt as _, stream};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::Api;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+/// Agents that start at a time.
+const STARTS_MAX: usize = 32;
+
+/// A master, which ends with this.
+struct Master(Child);
+
+impl Drop for Master {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::main]
+async fn main() {
+    tls::install();
+    let (dir, count) = (tempfile::tempdir().unwrap(), up::number("CORACLE_BENCH_AGENTS", 5000));
+    let first = dir.path().join("0");
+    let (mut masters, urls): (Vec<_>, Vec<_>) = (0..3).map(|index| master(dir.path(), index)).unzip();
+    let admin = coracle_client::remote(&dir.path().join("2/kubeconfig"), "bench").await.unwrap();
+    let nodes: Api<Node> = Api::all(admin.clone());
+    let create = async |index: usize| {
+        let spec = json!({"podCIDR": format!("10.{}.{}.0/24", 128 + index / 256, index % 256)});
+        let node = serde_json::from_value(json!({"metadata": {"name": name(index)}, "spec": spec})).unwrap();
+        nodes.create(&Default::default(), &node).await.unwrap();
+    };
+    stream::iter(0..count).for_each_concurrent(STARTS_MAX, create).await;
+
+    let (pki, began) = (Pki::load_or_create(Some(&first.join("pki"))).unwrap(), Instant::now());
+    let agents = stream::iter(0..count).map(|index| agent(&pki, name(index), urls.clone()));
+    let agents: Vec<(Uplink, kube::Client)> = agents.buffer_unordered(STARTS_MAX).collect().await;
+    let at = |url: &String| agents.iter().filter(|(uplink, _)| uplink.master().as_ref() == Some(url)).count();
+    println!(
+        "{count} agents in {:.1?}; by master: {:?}",
+        began.elapsed(),
+        urls.iter().map(at).collect::<Vec<_>>()
+    );
+    let cpu_s = |masters: &[Master]| masters.iter().map(|master| up::cpu_s(master.0.id())).sum::<f64>();
+    let before = cpu_s(&masters);
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    println!("idle: all masters together take {:.0} % of a core", (cpu_s(&masters) - before) * 5.0);
+
+    let lost: Vec<_> =
+        agents.iter().filter(|(uplink, _)| uplink.master().as_ref() == Some(&urls[0])).collect();
+    drop(masters.remove(0));
+    let (began, mut writes) = (Instant::now(), Vec::new());
+    let is_back = async |(uplink, client): &(Uplink, kube::Client)| {
+        while uplink.master().is_none_or(|url| url == urls[0]) || client.apiserver_version().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        () = tokio::time::sleep(Duration::from_secs(300)) => panic!("some agents are not back after five minutes"),
+        _ = futures::future::join_all(lost.iter().map(|agent| is_back(agent))) => {}
+        () = write_steadily(admin, &mut writes) => {}
+    }
+    println!("{} agents lost their master and were back after {:.1?}", lost.len(), began.elapsed());
+    let longest = writes.iter().copied().fold(0.0, f64::max);
+    println!(
+        "writes meanwhile: median {:.1} ms, longest {longest:.0} ms (with the election)",
+        up::median(writes)
+    );
+}
+
+fn name(index: usize) -> String {
+    format!("device-{index}")
+}
+
+fn master(dir: &Path, index: usize) -> (Master, String) {
+    let url = |index: usize| {
+        let kubeconfig =
+            kube::config::Kubeconfig::read_from(dir.join(format!("{index}/kubeconfig"))).unwrap();
+        kubeconfig.clusters.into_iter().find_map(|named| named.cluster?.server).unwrap()
+    };
+    let mut server = up::program();
+    server.args(["server", "--port", "0", "--peer-port", "0", "--data-dir"]).arg(dir.join(index.to_string()));
+    if index > 0 {
+        let token = up::program().args(["token", "--data-dir"]).arg(dir.join("0")).output().unwrap().stdout;
+        server.args(["--join", &url(0), "--token", String::from_utf8(token).unwrap().trim()]);
+    }
+    let mut child = server.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().starts_with("kubeconfig: ")), "a master did not start");
+    std::thread::spawn(move || lines.for_each(drop));
+    (Master(child), url(index))
+}
+
+async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::Client) {
+    let credential = coracle::agent::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
+    let (tls, never) = (tls::client(Some(&credential), pki.ca_pem()).unwrap(), CancellationToken::new());
+    let config = coracle_uplink::Config {
+        name: name.clone(),
+        masters: Arc::new(move || masters.clone()),
+        tls: tls.clone(),
+        ports: vec![Port::Kubelet, Port::Network],
+        heartbeat: Duration::from_secs(8),
+    };
+    let uplink = Uplink::start(config, never.clone());
+    let (servers, follower) = (ApiServers::through(uplink.clone()), uplink.clone());
+    tokio::spawn(async move { follower.follow_directory(|_| {}).await });
+    let node = coracle_client::remote_over(&servers, tls.clone(), None, "bench").unwrap();
+    let proxy = coracle_client::remote_as(&servers, tls, "system:kube-proxy", "bench").unwrap();
+    let (own, routing) = (Informers::new(node.clone(), never.clone()), Informers::new(proxy, never));
+    let object = own.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
+    let pods = own.get_filtered::<Pod>(None, Some(&format!("spec.nodeName={name}")));
+    let (services, slices, policies) =
+        (routing.get::<Service>(), routing.get::<EndpointSlice>(), routing.get::<NetworkPolicy>());
+    tokio::join!(object.synced(), pods.synced(), services.synced(), slices.synced(), policies.synced());
+    (uplink, node)
+}
+
+/// Notes the milliseconds of each write, with its retries.
+async fn write_steadily(client: kube::Client, times: &mut Vec<f64>) {
+    let maps: Api<ConfigMap> = Api::default_namespaced(client);
+    let map = serde_json::from_value(json!({"metadata": {"generateName": "load-"}})).unwrap();
+    loop {
+        let began = Instant::now();
+        while maps.create(&Default::default(), &map).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        times.push(began.elapsed().as_secs_f64() * 1e3);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
