@@ -17,7 +17,9 @@ fn main() -> ExitCode {
         return code;
     }
     coracle_pki::tls::install();
-    let outcome = commands::drop_in::run(&std::env::args_os().collect::<Vec<_>>()).unwrap_or_else(|| {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let stood_in = if cfg!(feature = "agent-only") { None } else { commands::drop_in::run(&arguments) };
+    let outcome = stood_in.unwrap_or_else(|| {
         let cli = Cli::parse();
         logs::init(cli.verbose, cli.log_format);
         commands::run(cli.command)

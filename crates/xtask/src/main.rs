@@ -1,5 +1,6 @@
 //! `cargo xtask`: the gate that every change passes, and the chores around it.
 
+mod arm64;
 mod compiler;
 mod dist;
 mod layers;
@@ -39,6 +40,8 @@ enum Task {
     Dist,
     /// Makes the files of a release: tarballs, packages for Debian, Python and npm, an image.
     Release(release::Release),
+    /// Builds the agent for arm64, and has it run a pod under qemu beside a node of this machine.
+    Arm64,
     /// Prints the layers and what each crate depends on.
     Map,
 }
@@ -51,6 +54,7 @@ fn main() -> Result<()> {
         Task::Ui => ui::build(&root),
         Task::Dist => ui::build(&root).and_then(|()| dist::build(&root)),
         Task::Release(release) => release.run(&root),
+        Task::Arm64 => arm64::check(&root),
         Task::Map => {
             print!("{}", layers::map(&root)?);
             Ok(())

@@ -43,6 +43,19 @@ const STACK_BYTES: usize = 8 * 1024 * 1024;
 /// In words for the user; the program exits with 1.
 pub fn run(command: Command) -> Result<()> {
     match command {
+        // The arms below for these can never be reached then, and nothing that only they call is linked.
+        Command::Up(_)
+        | Command::Server(_)
+        | Command::Apiserver(_)
+        | Command::ControllerManager(_)
+        | Command::Scheduler(_)
+        | Command::Store(_)
+        | Command::Secrets(_)
+        | Command::Envtest(_)
+            if cfg!(feature = "agent-only") =>
+        {
+            anyhow::bail!("this build of coracle is for agents: it has no control plane")
+        }
         Command::Up(arguments) => block_on(up::run(arguments)),
         Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
