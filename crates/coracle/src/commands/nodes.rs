@@ -47,16 +47,12 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
             ),
         },
     };
-    run(
-        dir,
-        node_name,
-        Reach::of_agent(arguments.node_ip),
-        endpoint,
-        &membership,
-        &arguments.node,
-        Some(launch),
-    )
-    .await
+    let worker = Worker {
+        reach: Reach::of_agent(arguments.node_ip),
+        runtime_endpoint: endpoint,
+        compiles_on_master: arguments.compile_on_master,
+    };
+    run(dir, node_name, worker, &membership, &arguments.node, Some(launch)).await
 }
 
 pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
@@ -65,15 +61,25 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
     let membership = given(&arguments.kubeconfig, &keys, &node_name, &[])?;
-    run(dir, node_name, Reach::Port(arguments.node_ip), Some(endpoint), &membership, &arguments.node, None)
-        .await
+    let worker = Worker {
+        reach: Reach::Port(arguments.node_ip),
+        runtime_endpoint: Some(endpoint),
+        compiles_on_master: false,
+    };
+    run(dir, node_name, worker, &membership, &arguments.node, None).await
+}
+
+/// Where an agent and a kubelet differ.
+struct Worker {
+    reach: Reach,
+    runtime_endpoint: Option<PathBuf>,
+    compiles_on_master: bool,
 }
 
 async fn run(
     dir: DataDir,
     node_name: String,
-    reach: Reach,
-    runtime_endpoint: Option<PathBuf>,
+    Worker { reach, runtime_endpoint, compiles_on_master }: Worker,
     membership: &Membership,
     arguments: &cli::NodeArgs,
     launch: Option<Launch>,
@@ -89,6 +95,10 @@ async fn run(
     let uplink = reach.dial(&node_name, &membership.servers, &tls, ports, &stop);
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::through);
     let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
+    if compiles_on_master {
+        let master = crate::compiling::Master { client: node.clone(), ca_pem: membership.ca_pem.clone() };
+        coracle_runtime::remote::use_compiler(master);
+    }
     let proxy = proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
     let directory = uplink.clone().map(|uplink| {

@@ -4,6 +4,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use coracle_pki::tls;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{Timestamp, ToSpan as _};
@@ -32,7 +34,7 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     match arguments.command.unwrap_or(TokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
         TokenCommand::Create { ttl, agent } => {
             let who = if agent { (AGENTS, "lets agents join") } else { (GROUP, "lets masters join") };
-            create(&secrets, &arguments.dir.data_dir, ttl, who).await
+            create(&secrets, &kubeconfig, ttl, who).await
         }
         TokenCommand::Ls => list(&secrets).await,
         TokenCommand::Rm { id } => {
@@ -45,14 +47,15 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
 
 async fn create(
     secrets: &Api<Secret>,
-    data_dir: &Path,
+    kubeconfig: &Path,
     ttl_hours: u32,
     (group, description): (&str, &str),
 ) -> Result<()> {
-    let authority = data_dir.join("pki/ca.crt");
-    let pem = std::fs::read_to_string(&authority).with_context(|| {
-        format!("{}: this must run on a master that keeps its state", authority.display())
-    })?;
+    // Not from `pki`, which an ephemeral cluster does not have.
+    let clusters = kube::config::Kubeconfig::read_from(kubeconfig)?.clusters;
+    let authority = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
+    let authority = authority.with_context(|| format!("{} holds no authority", kubeconfig.display()))?;
+    let pem = String::from_utf8(STANDARD.decode(authority)?)?;
     let token = JoinToken::random(tls::fingerprint(&pem)?);
     let until = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
     let secret: Secret = serde_json::from_value(json!({

@@ -257,10 +257,10 @@ fn a_device_is_back_after_an_hour_without_its_link() {
     }
     sh("ip address add 192.0.2.1/32 dev lo");
     let (dir, home) = (tempfile::tempdir().unwrap(), Home::new(1));
-    let kubectl = Kubectl(dir.path().join("master"));
-    let mut up = coracle(&kubectl.0, &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
-    up.arg("--data-dir").arg(&kubectl.0);
-    let _up = started(up, "kubeconfig: ");
+    let mut up = coracle(dir.path(), &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
+    up.env("TMPDIR", dir.path());
+    let (_up, kubeconfig) = started(up, "kubeconfig: ");
+    let kubectl = Kubectl(Path::new(&kubeconfig).parent().unwrap().to_owned());
     let token = output(&kubectl.0, &["token", "create", "--agent"]);
     let mut agent = device(&home, dir.path(), "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");
@@ -270,10 +270,7 @@ fn a_device_is_back_after_an_hour_without_its_link() {
     let pods = kubectl.pods();
 
     home.lose(100);
-    let kubeconfig = kubectl.0.join("kubeconfig");
-    let advance = |time| {
-        output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", kubeconfig.to_str().unwrap()])
-    };
+    let advance = |time| output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", &kubeconfig]);
     until("the node to be missed", || {
         advance("5m");
         containing(kubectl.run("get node a -o jsonpath={.spec.taints}")?, "unreachable")

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use crate::{Process, started};
 
-/// A router lets out what its home sends, and lets in only the answers. A connection that it has forgotten is dropped
-/// without a word, as is all that is lost.
+/// A router lets out what its home sends, and lets in only the answers.
 const ROUTER_RULES: &str = "
     table ip router {
         chain out { type nat hook postrouting priority 100; oifname wan masquerade; }
@@ -21,7 +20,6 @@ const ROUTER_RULES: &str = "
         chain faults { type filter hook forward priority -1; }
         chain through {
             type filter hook forward priority 0;
-            ct mark 1 drop
             iifname wan ct state != established drop
         }
     }";
@@ -98,13 +96,13 @@ impl Home {
         Self { number: n, device, router, wire }
     }
 
-    /// The router forgets the connections that are open now, when it next sees one of their packets.
+    /// The router forgets the connections that are open now, and drops their packets without a word.
     pub(super) fn drop_mappings(&self) {
         let ports: Vec<String> = self.sockets("established").into_iter().map(|(own, _)| own).collect();
         let ports: Vec<&str> = ports.iter().filter_map(|own| Some(own.rsplit_once(':')?.1)).collect();
         let ports = ports.join(", ");
         self.router.sh(&format!(
-            "nft 'add rule ip router faults ct original proto-src {{ {ports} }} ct mark set 1'"
+            "nft 'add rule ip router faults tcp sport {{ {ports} }} drop; add rule ip router faults tcp dport {{ {ports} }} drop'"
         ));
     }
 
