@@ -15,7 +15,7 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// The same for all streams of a node together.
 pub(crate) const NODE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Bytes of one stream that wait for the connection; its writer waits then.
-pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
+pub(crate) const SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// Bytes of a frame, and so of one turn of a stream among those that have something to send.
 pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, Sleep};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
@@ -25,6 +25,10 @@ const STREAMS_MAX: usize = 4096;
 const STREAMS_OPENED_MAX: usize = 1900;
 /// Streams of the peer that are open at once; a further one is reset.
 const STREAMS_ACCEPTED_MAX: usize = 2000;
+/// Bytes of a frame of yamux: room for the largest batch of a stream.
+const FRAME_BYTES_MAX: usize = super::wire::BATCH_BYTES_MAX + 64;
+/// yamux writes a header and its frame apart. Up to this size they share a record of TLS, and a packet.
+const SMALL_FRAME_BYTES: usize = 4 * 1024;
 /// Requests for a stream that wait for the task.
 const REQUESTS_MAX: usize = 64;
 /// A connection without streams for this long, at least, is closed.
@@ -33,7 +37,7 @@ const IDLE_CHECK: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Request = oneshot::Sender<yamux::Stream>;
-type Connection<T> = yamux::Connection<Compat<T>>;
+type Connection<T> = yamux::Connection<Compat<BufWriter<T>>>;
 
 /// A handle to a connection.
 #[derive(Clone)]
@@ -65,7 +69,7 @@ impl Link {
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let mut config = yamux::Config::default();
-        config.set_max_num_streams(STREAMS_MAX);
+        config.set_max_num_streams(STREAMS_MAX).set_split_send_size(FRAME_BYTES_MAX);
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let link = Self {
             requests: sender,
@@ -73,7 +77,11 @@ impl Link {
             active: Arc::default(),
         };
         let driver = Driver {
-            connection: yamux::Connection::new(socket.compat(), config, mode),
+            connection: yamux::Connection::new(
+                BufWriter::with_capacity(SMALL_FRAME_BYTES, socket).compat(),
+                config,
+                mode,
+            ),
             requests,
             waiting: None,
             abandoned: false,

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_uplink::{Port, Uplink};
+use coracle_uplink::{BoxIo, Port, Uplink};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -45,6 +45,8 @@ const KEEPALIVE_PROBES: u32 = 5;
 /// for a quarter of an hour: requests to a node that has lost power must fail in time to be sent elsewhere.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
+/// Bytes that are read from a socket at once; rustls alone would take 4 KiB.
+const READ_BYTES: usize = 64 * 1024;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -149,8 +151,7 @@ impl Tunnels {
             while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        tune(&socket);
-                        tokio::spawn(Arc::clone(self).admit(Box::new(socket), Path::Direct, permit));
+                        tokio::spawn(Arc::clone(self).admit(tuned(socket), Path::Direct, permit));
                     }
                     Err(error) => {
                         warn!(%error, "tunnel cannot accept");
@@ -208,8 +209,9 @@ impl Tunnels {
 }
 
 /// Small frames must not wait for each other, and a vanished peer must be noticed.
-fn tune(socket: &TcpStream) {
+fn tuned(stream: TcpStream) -> BoxIo {
     use rustix::net::sockopt;
+    let socket = &stream;
     // Each of these is an improvement, none a condition.
     let _ = socket.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(socket, true);
@@ -218,4 +220,5 @@ fn tune(socket: &TcpStream) {
     let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);
     #[cfg(target_os = "linux")]
     let _ = sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS_MAX);
+    Box::new(BufReader::with_capacity(READ_BYTES, stream))
 }

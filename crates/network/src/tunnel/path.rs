@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::link::{Link, Mode};
-use super::{HANDSHAKE_TIMEOUT, Tunnels, tune};
+use super::{HANDSHAKE_TIMEOUT, Tunnels, tuned};
 use crate::routes::NodeRoute;
 
 /// How long the peer's own address has before the relay is dialled beside it.
@@ -155,9 +155,7 @@ impl Tunnels {
                 return Err(format!("node {name} advertises no tunnel address"));
             }
             let dialled = within(Path::Direct, async {
-                let socket = TcpStream::connect(address).await?;
-                tune(&socket);
-                self.handshake(name, Box::new(socket), Path::Direct).await
+                self.handshake(name, tuned(TcpStream::connect(address).await?), Path::Direct).await
             });
             dialled.await.map_err(|error| format!("cannot reach node {name} at {address}: {error}"))
         };

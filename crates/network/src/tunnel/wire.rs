@@ -26,6 +26,9 @@ const VERSION: u8 = 1;
 const VERSION_WITH_CLIENT: u8 = 3;
 /// Bytes of the largest frame; a longer one is a protocol error and resets the stream.
 const FRAME_BYTES_MAX: usize = 8 * 1024;
+/// Bytes that a stream reads at once, in each direction: at first, and at most.
+const BATCH_BYTES_MIN: usize = 2 * 1024;
+pub(super) const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// Bytes before a frame's content.
 const LENGTH_BYTES: usize = 2;
 
@@ -143,15 +146,20 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut frame = vec![0; LENGTH_BYTES + FRAME_BYTES_MAX];
+    let (mut batch, mut frames) = (Batch::default(), Vec::new());
     loop {
-        let count = local.read(&mut frame[LENGTH_BYTES..]).await?;
-        // At most FRAME_BYTES_MAX, which two bytes can say.
-        frame[..LENGTH_BYTES].copy_from_slice(&(count as u16).to_be_bytes());
-        tunnel.write_all(&frame[..LENGTH_BYTES + count]).await?;
-        if count == 0 {
+        let bytes = batch.read(local).await?;
+        if bytes.is_empty() {
+            tunnel.write_all(&[0; LENGTH_BYTES]).await?;
             return tunnel.flush().await;
         }
+        frames.clear();
+        for content in bytes.chunks(FRAME_BYTES_MAX) {
+            // At most FRAME_BYTES_MAX, which two bytes can say.
+            frames.extend((content.len() as u16).to_be_bytes());
+            frames.extend_from_slice(content);
+        }
+        tunnel.write_all(&frames).await?;
     }
 }
 
@@ -160,15 +168,67 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut frame = vec![0; FRAME_BYTES_MAX];
+    let (mut batch, mut decoder) = (Batch::default(), Decoder::default());
     loop {
-        let count = usize::from(tunnel.read_u16().await?);
-        if count == 0 {
+        let bytes = batch.read(tunnel).await?;
+        if bytes.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (count, has_ended) = decoder.unframe(bytes)?;
+        local.write_all(&bytes[..count]).await?;
+        if has_ended {
             return local.shutdown().await;
         }
-        let content = frame.get_mut(..count).ok_or(io::ErrorKind::InvalidData)?;
-        tunnel.read_exact(content).await?;
-        local.write_all(content).await?;
+    }
+}
+
+/// A buffer that doubles whenever a read fills it: a stream in bulk moves in few large steps, and thousands of quiet
+/// ones hold little.
+#[derive(Default)]
+struct Batch {
+    buffer: Vec<u8>,
+    filled: usize,
+}
+
+impl Batch {
+    async fn read<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<&mut [u8]> {
+        if self.filled == self.buffer.len() {
+            self.buffer.resize((self.filled * 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX), 0);
+        }
+        self.filled = reader.read(&mut self.buffer).await?;
+        Ok(&mut self.buffer[..self.filled])
+    }
+}
+
+/// Where a stream is between its frames.
+#[derive(Default)]
+struct Decoder {
+    /// Bytes of the present frame that are still to come.
+    left: usize,
+    /// The first byte of a length whose second is still to come.
+    high: Option<u8>,
+}
+
+impl Decoder {
+    /// Moves the frames' content to the front. Gives its length, and whether the half-close follows it.
+    fn unframe(&mut self, bytes: &mut [u8]) -> io::Result<(usize, bool)> {
+        let (mut read, mut kept) = (0, 0);
+        while let Some(&byte) = bytes.get(read) {
+            if self.left > 0 {
+                let count = self.left.min(bytes.len() - read);
+                bytes.copy_within(read..read + count, kept);
+                (read, kept, self.left) = (read + count, kept + count, self.left - count);
+                continue;
+            }
+            read += 1;
+            match self.high.take().map(|high| usize::from(u16::from_be_bytes([high, byte]))) {
+                None => self.high = Some(byte),
+                Some(0) => return Ok((kept, true)),
+                Some(length @ ..=FRAME_BYTES_MAX) => self.left = length,
+                Some(_) => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
+        Ok((kept, false))
     }
 }
 
@@ -206,6 +266,21 @@ mod tests {
                 assert!(Header::read(&mut &bytes[..cut]).await.is_err());
             }
         }
+    }
+
+    #[test]
+    fn frames_are_read_however_they_are_cut() {
+        let wire = b"\0\x02ab\0\x03cde\0\0after";
+        for size in 1..=wire.len() {
+            let (mut decoder, mut content) = (Decoder::default(), Vec::new());
+            let has_ended = wire.to_vec().chunks_mut(size).any(|piece| {
+                let (count, has_ended) = decoder.unframe(piece).unwrap();
+                content.extend_from_slice(&piece[..count]);
+                has_ended
+            });
+            assert_eq!((content.as_slice(), has_ended), (&b"abcde"[..], true), "{size}");
+        }
+        assert!(Decoder::default().unframe(&mut [0x20, 1]).is_err());
     }
 
     #[tokio::test]

@@ -27,6 +27,8 @@ const PATIENCE_MIN: Duration = Duration::from_millis(2500);
 const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// A connection on which nothing arrives for so long is given up, although there is no other.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Bytes that are read from the socket at once; rustls alone would take 4 KiB.
+const READ_BYTES: usize = 32 * 1024;
 /// Bytes of a line of the control stream; a longer one is read as several.
 const LINE_BYTES_MAX: u64 = 256;
 
@@ -87,12 +89,18 @@ pub(super) struct Session {
 }
 
 /// Connects to a master as far as TLS. The master does not count this as the node's uplink yet.
-pub(super) async fn handshake(master: &str, tls: &TlsConnector) -> Result<TlsStream<TcpStream>, Error> {
+pub(super) async fn handshake(
+    master: &str,
+    tls: &TlsConnector,
+) -> Result<TlsStream<BufReader<TcpStream>>, Error> {
     let offline = |why: &dyn std::fmt::Display| Error::Offline { why: format!("{master}: {why}") };
     let url: Uri = master.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
     let socket = connect(url).await.map_err(|error| offline(&error))?;
-    let socket = tls.connect(name, socket).await.map_err(|error| offline(&error))?;
+    let socket = tls
+        .connect(name, BufReader::with_capacity(READ_BYTES, socket))
+        .await
+        .map_err(|error| offline(&error))?;
     if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
         return Err(Error::Unsupported);
     }
@@ -103,7 +111,7 @@ impl Session {
     /// Makes a connection the uplink for these ports.
     pub(super) async fn begin(
         master: &str,
-        socket: TlsStream<TcpStream>,
+        socket: TlsStream<BufReader<TcpStream>>,
         ports: &[Port],
     ) -> Result<Self, Error> {
         // Between masters there are no ports, and the streams of many nodes, which must not wait for each other.

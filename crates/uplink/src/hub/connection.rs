@@ -39,7 +39,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without a heartbeat for so long is closed, and with it the relays that others wait on.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Bytes that a relay copies at once in each direction: a few TLS records.
-const COPY_BYTES: usize = 32 * 1024;
+const COPY_BYTES: usize = 64 * 1024;
 /// Bytes of the headers of a stream.
 const HEADER_LIST_BYTES_MAX: u32 = 2048;
 
