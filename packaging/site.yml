@@ -30,8 +30,6 @@ nav:
       - With Testcontainers: testcontainers.md
       - Fake nodes: fake-nodes.md
       - Faults, clock, snapshots: test-controls.md
-      - Fake nodes: fake-nodes.md
-      - Faults, clock, snapshots: test-controls.md
   - Applications:
       - Languages: languages.md
       - What a program finds: guests.md
@@ -46,6 +44,7 @@ nav:
       - Certificates: certificates.md
       - Load balancers: load-balancers.md
   - Operating:
+      - Devices: edge.md
       - Devices without a link: edge-autonomy.md
       - Upgrading: upgrading.md
   - Project:

@@ -40,6 +40,7 @@ pub(crate) struct Routes {
     service_ips: HashSet<IpAddr>,
     /// By first address; pod ranges do not overlap.
     nodes: BTreeMap<IpAddr, (IpNet, Arc<NodeRoute>)>,
+    nodes_by_name: HashMap<String, Arc<NodeRoute>>,
     host_routes: HashMap<SocketAddr, SocketAddr>,
 }
 
@@ -184,9 +185,9 @@ impl Routes {
         self.nodes.values().map(|(_, node)| node).find(|node| is_there(node))
     }
 
-    /// Every node, this one included; a node of several ranges comes several times.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeRoute> {
-        self.nodes.values().map(|(_, node)| node.as_ref())
+    /// The node of this name.
+    pub(crate) fn node(&self, name: &str) -> Option<&Arc<NodeRoute>> {
+        self.nodes_by_name.get(name)
     }
 
     fn states(&self) -> HashMap<&PortId, &Arc<PortRoute>> {
@@ -332,6 +333,7 @@ impl Routes {
     fn add_node(&mut self, node: &wire::Node) -> Result<(), Error> {
         let route =
             Arc::new(NodeRoute { name: node.name.clone(), tunnel_address: node.tunnel_address.clone() });
+        self.nodes_by_name.insert(node.name.clone(), Arc::clone(&route));
         for text in &node.pod_cidrs {
             let range = range(text)?;
             self.nodes.insert(range.network(), (range, Arc::clone(&route)));

@@ -29,7 +29,12 @@ pub(crate) struct BoundNode(Arc<UserInfo>);
 impl BoundNode {
     /// That of a request, whomever it impersonates.
     pub(crate) fn of(parts: &Parts) -> Option<Self> {
-        let user = parts.extensions.get::<Peer>()?.certificate.as_ref()?;
+        Self::of_peer(parts.extensions.get()?)
+    }
+
+    /// That of a connection.
+    pub(crate) fn of_peer(peer: &Peer) -> Option<Self> {
+        let user = peer.certificate.as_ref()?;
         (!user.uid.is_empty() && node_of(&user.name, &user.groups).is_some()).then(|| Self(Arc::clone(user)))
     }
 

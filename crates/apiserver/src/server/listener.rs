@@ -27,6 +27,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -58,6 +59,8 @@ const IDLE_MAX: Duration = Duration::from_secs(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the answer to that may take before the connection is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the certificate of an uplink is checked again. A deleted Node's is closed at once besides.
+const UPLINK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Uplinks of one node, those among them that it has left and that have not timed out yet. Further ones are closed.
 const UPLINKS_PER_NODE_MAX: u32 = 8;
 /// How long a TLS handshake inside an uplink may take: its node is known, and its link may be bad.
@@ -226,6 +229,9 @@ async fn connection(
 
 async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accepted, mut place: OneOfClient) {
     let caller = match peer.certificate.as_deref() {
+        _ if shared.router.is_revoked(&peer).await => {
+            Caller::Refused("this Node was deleted; join again with a new token".to_owned())
+        }
         Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Master,
         Some(user) if let Some(node) = node_of(&user.name, &user.groups) => Caller::Node(node.to_owned()),
         _ => Caller::Refused("only nodes have uplinks".to_owned()),
@@ -244,7 +250,19 @@ async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accept
             }
         });
     };
-    shared.shutdown.run_until_cancelled(shared.hub.serve(stream, caller, api)).await;
+    let lapsed = async {
+        loop {
+            tokio::time::sleep(UPLINK_CHECK_INTERVAL).await;
+            if peer.not_after_s < Timestamp::now().as_second() || shared.router.is_revoked(&peer).await {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = shared.hub.serve(stream, caller, api) => {}
+        () = lapsed => {}
+        () = shared.shutdown.cancelled() => {}
+    }
 }
 
 async fn serve_http(

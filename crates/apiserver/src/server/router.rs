@@ -138,6 +138,12 @@ impl Router {
         Ok(Self(Arc::new(front), Door::All))
     }
 
+    /// Whether the certificate of a connection is bound to a Node that is known to be deleted.
+    pub(crate) async fn is_revoked(&self, peer: &crate::request::Peer) -> bool {
+        let Some(node) = crate::authentication::BoundNode::of_peer(peer) else { return false };
+        Box::pin(node.check(self.0.registry.lister())).await.is_err_and(|status| status.code == 401)
+    }
+
     /// The same server, answering nothing but what is mounted.
     pub(crate) fn mount_only(&self) -> Self {
         Self(self.0.clone(), Door::Mount)

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tracing::debug;
@@ -13,6 +14,9 @@ use crate::error::Error;
 use crate::pod::Pod;
 use crate::stream::{Io, Stream};
 use crate::tunnel::{DATAGRAMS, HANDSHAKE_TIMEOUT, Header, LinkStream, Verdict, read_datagram, splice};
+
+/// How long a stream of a node that is not known waits for a sync that tells of it: it may just have joined.
+const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
 pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<str>, mut stream: LinkStream) {
@@ -68,6 +72,14 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &str, mut stream: LinkStre
 
 async fn deliver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Stream, Error> {
     let Header { source, destination: to, .. } = *header;
+    if fabric.routes().node(peer).is_none() {
+        let mut syncs = fabric.inner.syncs.subscribe();
+        // Whether it came is seen below.
+        let _ = tokio::time::timeout(JOIN_GRACE, async {
+            syncs.wait_for(|_| fabric.routes().node(peer).is_some()).await.is_ok()
+        })
+        .await;
+    }
     let at = fabric.behind_own_address(to, false);
     let pod = receiver(fabric, peer, &Header { destination: at, ..*header })?;
     fabric.let_in(&pod, Speaker::Elsewhere(header.speaker()), at).await?;
@@ -79,6 +91,10 @@ async fn deliver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Stream,
 fn receiver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Arc<Pod>, Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
+    // Its certificate outlives its Node, and so may a direct tunnel.
+    if routes.node(peer).is_none() {
+        return Err(Error::AccessDenied { to, why: "the peer is no node of this cluster" });
+    }
     let is_others = |address: IpAddr| {
         let owner = routes.node_of(&address);
         owner.is_some_and(|owner| owner.name != peer) || fabric.local_pod(address).is_some()
@@ -128,6 +144,10 @@ mod tests {
             };
             let found = receiver(&fabric, "node-b", &header);
             assert_eq!(found.is_ok(), is_believed, "{source} {client:?}");
+            assert!(
+                receiver(&fabric, "deleted", &Header { source: "192.0.2.7:1".parse().unwrap(), ..header })
+                    .is_err()
+            );
         }
     }
 }

@@ -8,7 +8,7 @@ mod link;
 mod path;
 mod wire;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener as StdTcpListener};
 use std::sync::Arc;
@@ -133,9 +133,8 @@ impl Tunnels {
     /// Takes new routes, and drops what is known of nodes that are no longer in the cluster.
     pub(crate) fn follow(&self, routes: &Arc<Routes>) {
         self.routes.store(Arc::clone(routes));
-        let nodes: HashSet<&str> = routes.nodes().map(|node| node.name.as_str()).collect();
-        self.peers.lock().retain(|name, _| nodes.contains(name.as_str()));
-        self.senders.lock().retain(|name, _| nodes.contains(name.as_str()));
+        self.peers.lock().retain(|name, _| routes.node(name).is_some());
+        self.senders.lock().retain(|name, _| routes.node(name).is_some());
     }
 
     /// Accepts peers until `shutdown`.

@@ -111,7 +111,7 @@ impl Tunnels {
             Err(error) => return warn!(?path, %error, "tunnel refused"),
         };
         self.adopt(&name, Box::new(socket), Mode::Server, path);
-        if let Some(node) = self.routes.load().nodes().find(|node| node.name == name) {
+        if let Some(node) = self.routes.load().node(&name) {
             self.dial_if_due(&self.peer(&name), node);
         }
     }

@@ -177,6 +177,15 @@ fn devices_behind_routers_are_nodes_like_others() {
     kubectl.connects("a", "b");
     kubectl.connects("b", "a");
     assert_eq!(kubectl.pods(), pods);
+
+    // A device whose Node is deleted is cut off, from the relay and from the node that it has dialled itself.
+    kubectl.connects("b", "near");
+    let own_port = |port: u16| {
+        run(homes[1].device.command("curl").args(["-fsS", "-m", "3", &format!("http://127.0.0.1:{port}/")]))
+    };
+    own_port(30_001).and(own_port(30_003)).unwrap();
+    kubectl.run("delete node b").unwrap();
+    until("b to be cut off", || own_port(30_001).or(own_port(30_003)).map_or(Ok(()), Err));
 }
 
 fn kubelets_answer(kubectl: &Kubectl, dir: &Path) {
