@@ -122,7 +122,7 @@ impl Kubectl {
 /// An agent on the device of a home, which has joined by `url`.
 fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
     let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
-    agent.args(["agent", "--node-name", name, "--server", url, "--token", token]);
+    agent.args(["agent", "--compile-on-master", "--node-name", name, "--server", url, "--token", token]);
     agent.env("CORACLE_DATA_DIR", dir.join(name));
     agent
 }
