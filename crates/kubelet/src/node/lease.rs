@@ -28,20 +28,23 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
 /// goes away; of an earlier one it would be collected again and again.
 pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Receiver<String>) {
+    let mut is_failing = false;
     loop {
         let owner = uid.borrow_and_update().clone();
         let renewal = Box::pin(renew_lease(client, &config.node_name, &owner, config.clock.now()));
-        let pause = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
-            Ok(Ok(())) => config.fake.as_ref().map_or(RENEW_PERIOD, |fake| until_beat(fake.heartbeat_origin)),
-            Ok(Err(error)) => {
-                let message = api_message(&error);
-                tracing::warn!(%message, "the node's lease cannot be renewed");
-                RETRY_PERIOD
-            }
-            Err(_) => {
-                tracing::warn!("the node's lease cannot be renewed: no answer");
-                RETRY_PERIOD
-            }
+        let failure = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
+            Ok(renewed) => renewed.err().map(|error| api_message(&error)),
+            Err(_) => Some("no answer".to_owned()),
+        };
+        // Once for each outage: a device may be without its link for days.
+        if let Some(message) = failure.as_ref().filter(|_| !is_failing) {
+            tracing::warn!(%message, "the node's lease cannot be renewed");
+        }
+        is_failing = failure.is_some();
+        let pause = match &config.fake {
+            _ if is_failing => RETRY_PERIOD,
+            Some(fake) => until_beat(fake.heartbeat_origin),
+            None => RENEW_PERIOD,
         };
         let due = async {
             tokio::time::sleep(pause).await;
