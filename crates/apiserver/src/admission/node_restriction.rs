@@ -238,6 +238,13 @@ fn of_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<St
     if attributes.old.is_some_and(|old| taints(old) != taints(object)) {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
+    // With the range of another node it would get the traffic of that node's pods.
+    let ranges = |object: &Value| {
+        (text(&object["spec"], "podCIDR").to_owned(), items(&object["spec"], "podCIDRs").to_vec())
+    };
+    if attributes.old.map(ranges).unwrap_or_default() != ranges(object) {
+        return Some(format!("node {node:?} is not allowed to set its pod CIDRs"));
+    }
     if attributes.old.is_some_and(is_autonomous) && !is_autonomous(object) {
         return Some(format!("node {node:?} is not allowed to remove the label {}", autonomy::LABEL));
     }
