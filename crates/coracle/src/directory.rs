@@ -1,6 +1,8 @@
 //! Where the pods of each node are, as masters tell it to agents through their uplinks. A node's line is
 //! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS]`; further words are ignored.
 
+use std::net::SocketAddr;
+
 use anyhow::Result;
 use coracle_client::{Change, Informers};
 use coracle_plan::services::{self, Node};
@@ -78,7 +80,9 @@ pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationTok
 
 fn line(node: &Node) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
-    format!("{} {} {}", node.name, cidrs.join(","), node.tunnel_address)
+    // A node writes this itself, and all others get it.
+    let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
+    format!("{} {} {}", node.name, cidrs.join(","), address.unwrap_or_default())
 }
 
 fn parse(line: &str) -> Option<Node> {

@@ -20,7 +20,9 @@ const PERIOD_S: u64 = 10;
 /// A node that was last heard longer ago than this loses its turn.
 const HEARD_WITHIN: Duration = Duration::from_secs(15);
 /// Renewals at a time.
-const RENEWALS_MAX: usize = 32;
+const RENEWALS_MAX: usize = 64;
+/// How long a turn may take, so that slow writes cannot stretch the period to the 40 s of a Lease.
+const TURN_MAX: Duration = Duration::from_secs(3);
 
 /// The Leases of one master's nodes.
 pub(crate) struct Heartbeats {
@@ -41,9 +43,11 @@ impl Heartbeats {
                 let mut due = self.api.hub().kubelets(HEARD_WITHIN);
                 due.retain(|node| turns.hash_one(node) % PERIOD_S == turn);
                 let nodes = self.informers.get::<Node>();
-                futures::stream::iter(due)
-                    .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node))
-                    .await;
+                let renewals = futures::stream::iter(due)
+                    .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node));
+                if tokio::time::timeout(TURN_MAX, renewals).await.is_err() {
+                    tracing::debug!("some nodes' leases were not renewed in their turn");
+                }
             }
         };
         stop.run_until_cancelled(renewing).await;

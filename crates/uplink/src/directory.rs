@@ -24,6 +24,8 @@ const LINE_BYTES_MAX: u64 = 8 * 1024;
 const BUCKET_LINES_MAX: usize = 1024;
 /// Least time between two updates to an agent, for each node of the directory: a fleet that joins is told in few.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(1);
+/// While changes keep coming the pause doubles up to this, so that one restless node cannot fill everybody's link.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
@@ -79,6 +81,7 @@ pub(crate) async fn serve(stream: BoxIo, mut published: watch::Receiver<Publishe
     {
         digests[usize::from(index)] = digest;
     }
+    let mut pause = Duration::ZERO;
     loop {
         let (update, nodes) = {
             let now = published.wait_for(|it| it.is_complete).await.map_err(io::Error::other)?;
@@ -86,7 +89,9 @@ pub(crate) async fn serve(stream: BoxIo, mut published: watch::Receiver<Publishe
         };
         stream.write_all(update.as_bytes()).await?;
         drop(update);
-        tokio::time::sleep(PAUSE_PER_NODE * nodes).await;
+        tokio::time::sleep(pause.max(PAUSE_PER_NODE * nodes)).await;
+        let is_restless = published.has_changed().map_err(io::Error::other)?;
+        pause = if is_restless { (pause * 2).clamp(PAUSE_PER_NODE, PAUSE_MAX) } else { pause / 4 };
         tokio::select! {
             changed = published.changed() => changed.map_err(io::Error::other)?,
             _ = stream.read_u8() => return Ok(()),

@@ -37,6 +37,9 @@ use crate::routes::{NodeRoute, Routes};
 const HANDSHAKES_MAX: usize = 64;
 /// How long a direct handshake, or the header of a stream, may take.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A peer that has not answered a header after so long may be at another master by now. Longer than a refusal by
+/// policies takes.
+const VERDICT_OVERDUE: Duration = Duration::from_secs(4);
 /// A silent peer is probed after this long, this often, and given up after so many misses.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -194,7 +197,15 @@ impl Tunnels {
         let lost = || unreachable(format!("the tunnel to node {} broke", node.name));
         let mut stream = stream.ok_or_else(lost)?;
         stream.write_all(&header.encode()).await.map_err(|_| lost())?;
-        let verdict = Verdict::read(&mut stream).await.map_err(|_| lost())?;
+        let overdue = async {
+            tokio::time::sleep(VERDICT_OVERDUE).await;
+            self.suspect(node);
+            std::future::pending().await
+        };
+        let verdict = tokio::select! {
+            verdict = Verdict::read(&mut stream) => verdict.map_err(|_| lost())?,
+            never = overdue => never,
+        };
         match verdict {
             Verdict::Connected => Ok(stream),
             Verdict::Refused => Err(Error::ConnectionRefused(to)),

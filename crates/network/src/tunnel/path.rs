@@ -50,6 +50,8 @@ pub(super) type Peer = watch::Sender<PeerState>;
 pub(super) struct PeerState {
     link: Option<(Link, Path)>,
     is_dialling: bool,
+    /// The link is relayed, and slow to answer: another is dialled, and replaces it if that works.
+    is_suspect: bool,
     /// When its own address was last tried.
     probed_at: Option<Instant>,
     failure: Option<Failure>,
@@ -72,6 +74,7 @@ impl PeerState {
         match self.live() {
             _ if self.is_dialling => false,
             Some((_, Path::Direct)) => false,
+            Some(_) if self.is_suspect => true,
             Some(_) => !address.is_empty() && self.probed_at.is_none_or(|at| now >= at + PROBE_INTERVAL),
             None => self.failure.as_ref().is_none_or(|last| last.address != address || now >= last.retry_at),
         }
@@ -116,6 +119,16 @@ impl Tunnels {
         }
     }
 
+    /// Dials again if the link is relayed. Masters take half a minute to notice that a node has left them.
+    pub(super) fn suspect(self: &Arc<Self>, node: &NodeRoute) {
+        let peer = self.peer(&node.name);
+        peer.send_modify(|state| {
+            let is_due = state.probed_at.is_none_or(|at| at.elapsed() >= RETRY_MAX);
+            state.is_suspect |= is_due && matches!(state.live(), Some((_, Path::Relayed)));
+        });
+        self.dial_if_due(&peer, node);
+    }
+
     fn peer(&self, name: &str) -> Peer {
         self.peers.lock().entry(name.to_owned()).or_default().clone()
     }
@@ -137,7 +150,7 @@ impl Tunnels {
         tokio::spawn(async move {
             let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
             peer.send_modify(|state| {
-                state.is_dialling = false;
+                (state.is_dialling, state.is_suspect) = (false, false);
                 match dialled {
                     Some(Err(why)) => state.note_failure(&node.tunnel_address, why),
                     _ => state.failure = None,
@@ -162,7 +175,10 @@ impl Tunnels {
         let relayed = async {
             let uplink = self.uplink.as_ref()?;
             direct_ended.run_until_cancelled(tokio::time::sleep(HEAD_START)).await;
-            if peer.borrow().live().is_some() {
+            let has_link = |state: &PeerState| {
+                state.live().is_some_and(|(_, path)| *path == Path::Direct || !state.is_suspect)
+            };
+            if has_link(&peer.borrow()) {
                 return Some(Ok(()));
             }
             let dialled = within(Path::Relayed, async {

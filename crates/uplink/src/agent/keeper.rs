@@ -7,6 +7,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -41,6 +42,9 @@ struct Keeper<'a> {
     config: Config,
     tls: TlsConnector,
     shared: &'a Shared,
+    /// A master is being told that a new connection is the uplink. It may have closed the old one for it already, so
+    /// this is not broken off.
+    is_committed: AtomicBool,
 }
 
 /// Keeps a connection for ever.
@@ -48,19 +52,31 @@ pub(super) async fn keep(config: Config, shared: &Shared) {
     let mut tls = config.tls.clone();
     // A server that knows none of the names ends the handshake, which would look like any other failure.
     tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
-    let keeper = Keeper { config, tls: Arc::new(tls).into(), shared };
+    let keeper = Keeper { config, tls: Arc::new(tls).into(), shared, is_committed: AtomicBool::new(false) };
     let mut session = keeper.connect().await;
     loop {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(master = %opener.master, "the uplink is connected");
         shared.state.send_replace(State::Connected(opener.clone()));
         let (health, healths) = watch::channel(Health::Good);
-        let why = tokio::select! {
-            why = session.run(keeper.config.heartbeat, &shared.listeners, &health) => why,
-            next = keeper.replacement(&opener, healths) => {
+        let mut replacement = Box::pin(keeper.replacement(&opener, healths));
+        let next = tokio::select! {
+            why = session.run(keeper.config.heartbeat, &shared.listeners, &health) => Err(why),
+            next = &mut replacement => Ok(next),
+        };
+        let next = match next {
+            Err(why) if keeper.is_committed() => {
+                timeout(HANDSHAKE_TIMEOUT, &mut replacement).await.map_err(|_| why)
+            }
+            other => other,
+        };
+        drop(replacement);
+        let why = match next {
+            Ok(next) => {
                 session = next;
                 continue;
             }
+            Err(why) => why,
         };
         tracing::info!(master = %opener.master, why, "the uplink is lost");
         shared.state.send_replace(State::Connecting);
@@ -98,11 +114,16 @@ impl Keeper<'_> {
     async fn replacement(&self, current: &Opener, mut healths: watch::Receiver<Health>) -> Session {
         loop {
             let health = *healths.borrow_and_update();
+            let has_changed = async { while healths.changed().await.is_ok() && self.is_committed() {} };
             tokio::select! {
                 next = self.improve(current, health) => return next,
-                Ok(()) = healths.changed() => {}
+                () = has_changed => {}
             }
         }
+    }
+
+    fn is_committed(&self) -> bool {
+        self.is_committed.load(Ordering::Relaxed)
     }
 
     async fn improve(&self, current: &Opener, health: Health) -> Session {
@@ -148,7 +169,10 @@ impl Keeper<'_> {
                 Some((_, Err(error))) => error,
                 Some((master, Ok(socket))) => {
                     let begun = Session::begin(&master, socket, &self.config.ports);
-                    match timeout(HANDSHAKE_TIMEOUT, begun).await {
+                    self.is_committed.store(true, Ordering::Relaxed);
+                    let begun = timeout(HANDSHAKE_TIMEOUT, begun).await;
+                    self.is_committed.store(false, Ordering::Relaxed);
+                    match begun {
                         Ok(Ok(session)) => return Ok(session),
                         Ok(Err(error)) => error,
                         Err(_) => timed_out(&master),

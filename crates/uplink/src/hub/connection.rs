@@ -137,10 +137,14 @@ impl Drop for Connection {
 
 impl Connection {
     async fn accept(self: Arc<Self>, socket: BoxIo) -> Result<(), h2::Error> {
-        let window =
-            if self.caller == Caller::Master { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
+        let (window, streams_max) = match self.caller {
+            Caller::Master => (i32::MAX.unsigned_abs(), STREAMS_MAX),
+            Caller::Node(_) => (wire::NODE_WINDOW_BYTES, STREAMS_MAX),
+            // Enough to be told why.
+            Caller::Refused(_) => (wire::FRAME_BYTES_MAX, 1),
+        };
         let mut streams = h2::server::Builder::new()
-            .max_concurrent_streams(STREAMS_MAX)
+            .max_concurrent_streams(streams_max)
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
             .initial_window_size(wire::STREAM_WINDOW_BYTES)
             .initial_connection_window_size(window)
@@ -257,6 +261,12 @@ impl Connection {
     }
 
     fn relay_permits(&self, node: &str) -> Result<impl Send + use<>, Error> {
+        // One connection of a node is that at a time, so the limits of a connection are those of its node.
+        if let Caller::Node(own) = &self.caller
+            && !self.hub.is_network_of(own, &self.attachment)
+        {
+            return Err(refused("this connection is not that of its node's network"));
+        }
         let own = Arc::clone(&self.relays).try_acquire_owned();
         let own = own.map_err(|_| refused("this caller has too many relays"))?;
         let common = Arc::clone(&self.hub.0.relays).try_acquire_owned();

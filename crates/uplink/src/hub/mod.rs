@@ -232,6 +232,10 @@ impl Hub {
         });
     }
 
+    fn is_network_of(&self, node: &str, attachment: &Arc<Attachment>) -> bool {
+        self.0.nodes.borrow().get(&(node.to_owned(), Port::Network)).is_some_and(|it| it.is(attachment))
+    }
+
     fn unregister(&self, node: &str, attachment: &Arc<Attachment>) {
         self.0.nodes.send_modify(|nodes| {
             for key in [Port::Kubelet, Port::Network].map(|port| (node.to_owned(), port)) {
