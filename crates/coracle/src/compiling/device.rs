@@ -14,9 +14,9 @@ use http_body_util::{BodyExt as _, Limited};
 use super::{PREFIX, SIGNATURE};
 
 /// How long a device waits for its code, behind all others of its fleet.
-const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 /// The longest pause before a master that is busy is asked again.
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(10);
+const BUSY_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Bytes of code that are read.
 const CODE_BYTES_MAX: usize = 1 << 30;
 

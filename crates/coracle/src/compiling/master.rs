@@ -15,7 +15,7 @@ use coracle_runtime::remote::ForeignTarget;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{Method, Request, Response, StatusCode};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -25,8 +25,10 @@ use super::{PREFIX, SIGNATURE};
 const MODULES_MAX: usize = 4;
 /// Devices that fetch code at a time, which is in memory too. Further ones get 429.
 const DOWNLOADS_MAX: usize = 16;
-/// Bytes of a module. A device compiles a larger one itself.
-const MODULE_BYTES_MAX: usize = 256 << 20;
+/// Bytes of a module, which also bounds the compiler's memory. A device compiles a larger one itself.
+const MODULE_BYTES_MAX: usize = 64 << 20;
+/// How long one module may have the compiler.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a module may take to arrive.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a request waits for the compiler before it is told to ask again.
@@ -41,8 +43,8 @@ pub(crate) struct Compiler(Arc<Inner>);
 struct Inner {
     pki: Arc<Pki>,
     dir: PathBuf,
-    modules: Arc<Semaphore>,
-    downloads: Arc<Semaphore>,
+    modules: Seats,
+    downloads: Seats,
     turn: Semaphore,
     /// By module and target.
     jobs: Mutex<HashMap<(Digest, String), Job>>,
@@ -50,15 +52,40 @@ struct Inner {
 
 /// The code that a request is about.
 struct Order {
+    /// Who asks.
+    node: String,
     module: Digest,
     target_name: String,
     target: ForeignTarget,
 }
 
+/// So many seats, of which a node gets one at a time: a stolen one cannot take them all.
+struct Seats {
+    count: usize,
+    /// A seat is free again when only this holds it.
+    taken: Mutex<Vec<Arc<str>>>,
+}
+
+impl Seats {
+    fn new(count: usize) -> Self {
+        Self { count, taken: Mutex::default() }
+    }
+
+    fn take(&self, node: &str) -> Option<Arc<str>> {
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        taken.retain(|seat| Arc::strong_count(seat) > 1);
+        if taken.len() >= self.count || taken.iter().any(|seat| **seat == *node) {
+            return None;
+        }
+        taken.push(node.into());
+        taken.last().cloned()
+    }
+}
+
 /// Code on its way.
 struct Download {
     code: Vec<u8>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Arc<str>,
 }
 
 impl AsRef<[u8]> for Download {
@@ -70,12 +97,12 @@ impl AsRef<[u8]> for Download {
 impl Compiler {
     /// Signs as the authority of `pki`, and keeps code in `dir`.
     pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
-        let modules = Arc::new(Semaphore::new(MODULES_MAX));
+        let modules = Seats::new(MODULES_MAX);
         Self(Arc::new(Inner {
             pki,
             dir,
             modules,
-            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            downloads: Seats::new(DOWNLOADS_MAX),
             turn: Semaphore::new(1),
             jobs: Mutex::default(),
         }))
@@ -85,7 +112,7 @@ impl Compiler {
         if !access.user().in_group("system:nodes") {
             return Err((StatusCode::FORBIDDEN, "code is compiled for nodes only".to_owned()));
         }
-        let order = Order::parse(request.uri().path()).map_err(unprocessable)?;
+        let order = Order::parse(&access.user().name, request.uri().path()).map_err(unprocessable)?;
         match *request.method() {
             Method::GET => Arc::clone(&self.0).get(order).await,
             Method::PUT => Arc::clone(&self.0).put(order, request.into_body()).await,
@@ -109,11 +136,16 @@ impl Mount for Compiler {
 }
 
 impl Order {
-    fn parse(path: &str) -> Result<Self, String> {
+    fn parse(node: &str, path: &str) -> Result<Self, String> {
         let (module, target) =
             path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
         let module = module.parse().map_err(|_| format!("{module:?} is no digest"))?;
-        Ok(Self { module, target_name: target.to_owned(), target: ForeignTarget::parse(target)? })
+        Ok(Self {
+            node: node.to_owned(),
+            module,
+            target_name: target.to_owned(),
+            target: ForeignTarget::parse(target)?,
+        })
     }
 
     fn key(&self) -> (Digest, String) {
@@ -130,7 +162,7 @@ impl Inner {
             };
             outcome.map_err(unprocessable)?;
         }
-        let Ok(permit) = Arc::clone(&self.downloads).try_acquire_owned() else {
+        let Some(permit) = self.downloads.take(&order.node) else {
             return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
         };
         let signed = move || {
@@ -147,7 +179,7 @@ impl Inner {
     }
 
     async fn put(self: Arc<Self>, order: Order, body: Body) -> Answer {
-        let Ok(permit) = Arc::clone(&self.modules).try_acquire_owned() else {
+        let Some(permit) = self.modules.take(&order.node) else {
             return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
         };
         let wasm = timeout(UPLOAD_TIMEOUT, to_bytes(body, MODULE_BYTES_MAX)).await;
@@ -173,7 +205,9 @@ impl Inner {
     async fn compile(self: Arc<Self>, order: Order, wasm: Bytes) -> Result<(), String> {
         let code = {
             let _turn = self.turn.acquire().await;
-            order.target.compile(&wasm).await?
+            timeout(COMPILE_TIMEOUT, order.target.compile(&wasm))
+                .await
+                .map_err(|_| "it takes too long to compile")??
         };
         blocking(move || {
             self.cache()?.put(&order.module, order.target.key(), &code).map_err(|error| error.to_string())
