@@ -8,7 +8,7 @@
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,11 +68,25 @@ fn show(url: &str, open: bool) -> Result<()> {
     let mut browser =
         Command::new(std::env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or(opener.into()));
     // In a group of its own, so that Ctrl-C here does not end the browser.
-    browser.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    browser
+        .arg(redirection(url)?)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0);
     if let Err(error) = browser.spawn() {
         eprintln!("open this address within two minutes; {}: {error}", browser.get_program().display());
     }
     Ok(())
+}
+
+/// A page that only this user can read and that leads to `url`. Other users can read a browser's command line, and
+/// would be faster with the code. The file stays, since nobody knows when it has been read; its code does not.
+fn redirection(url: &str) -> Result<PathBuf> {
+    let mut page = tempfile::Builder::new().prefix("coracle-ui-").suffix(".html").tempfile()?;
+    let url = url.replace('&', "&amp;").replace('"', "&quot;");
+    writeln!(page, r#"<!doctype html><meta http-equiv="refresh" content="0; url={url}">"#)?;
+    Ok(page.keep()?.1)
 }
 
 /// The API server, for a client that shows no credentials.
