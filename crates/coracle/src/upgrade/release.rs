@@ -62,8 +62,10 @@ impl Version {
 /// Refuses an older release, which may have holes that are known, and one that skips a minor version.
 pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
     let (from, to): (Version, Version) = (running.parse()?, wanted.parse()?);
+    // Pre-releases are not ordered among themselves, so none follows anything of its own numbers.
+    let is_prerelease = wanted.split('+').next().is_some_and(|version| version.contains('-'));
     ensure!(
-        to >= from,
+        to > from || (to == from && (!is_prerelease || wanted == running)),
         "{wanted} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
     );
     ensure!(
@@ -177,6 +179,8 @@ mod tests {
         for (running, wanted, is_allowed) in [
             ("0.1.0", "0.1.0", true),
             ("0.1.3", "0.2.0-rc.1", true),
+            ("0.2.0", "0.2.0-rc.1", false),
+            ("0.2.0-rc.1", "0.2.0", true),
             ("0.9.0", "1.0.2", true),
             ("0.1.0", "0.3.0", false),
             ("0.9.0", "1.1.0", false),
