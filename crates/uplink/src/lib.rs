@@ -39,14 +39,16 @@ mod directory;
 mod error;
 mod hub;
 mod stream;
+mod tcp;
 #[cfg(test)]
 mod tests;
 mod wire;
 
 pub use agent::{Config, Incoming, Uplink};
-pub use dialer::{Dialed, Dialer, connect};
+pub use dialer::{Dialed, Dialer};
 pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use stream::{BoxIo, Io};
+pub use tcp::connect;
 pub use wire::{ALPN, Port};

@@ -15,10 +15,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::session::Opener;
-use crate::dialer::connect;
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::stream::BoxIo;
+use crate::tcp::connect;
 use crate::wire::{Port, Target};
 
 /// Streams that wait for the owner of a port; further ones are closed.

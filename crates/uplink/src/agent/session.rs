@@ -16,9 +16,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Listeners;
-use crate::dialer::{bare_host, connect};
 use crate::error::Error;
 use crate::stream::Stream;
+use crate::tcp::{bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
 
 /// A heartbeat that is not answered after so long makes the master suspect...
