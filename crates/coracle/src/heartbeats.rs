@@ -1,6 +1,7 @@
 //! A master renews the Leases of the nodes whose uplinks it has, as long as their heartbeats arrive. A heartbeat
 //! costs a device's link a tenth of what a write to the API would.
 
+use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use crate::server::agent;
 
 /// Each node has its turn once in so many seconds, as if its kubelet renewed; the turns are spread evenly.
 const PERIOD_S: u64 = 10;
-/// A node that was last heard longer ago than this loses its turn.
-const HEARD_WITHIN: Duration = Duration::from_secs(15);
+/// A node that was last heard longer ago than this loses its turns. Its Lease is renewed a last time then, out of turn:
+/// nodes that fall silent together must be missed together, or a master that is cut off would empty the first of them.
+const HEARD_WITHIN: Duration = Duration::from_secs(10);
 /// Renewals at a time.
 const RENEWALS_MAX: usize = 64;
 /// How long a turn may take, so that slow writes cannot stretch the period to the 40 s of a Lease.
@@ -37,11 +39,16 @@ impl Heartbeats {
         let renewing = async {
             let (mut seconds, turns) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
             seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut heard = HashSet::new();
             for turn in (0..PERIOD_S).cycle() {
+                if heard.is_empty() {
+                    self.api.hub().dialled().await;
+                }
                 seconds.tick().await;
-                self.api.hub().dialled().await;
-                let mut due = self.api.hub().kubelets(HEARD_WITHIN);
-                due.retain(|node| turns.hash_one(node) % PERIOD_S == turn);
+                let now = self.api.hub().kubelets(HEARD_WITHIN).into_iter().collect();
+                let before: HashSet<String> = std::mem::replace(&mut heard, now);
+                let in_turn = heard.iter().filter(|node| turns.hash_one(node) % PERIOD_S == turn);
+                let due: Vec<String> = in_turn.chain(before.difference(&heard)).cloned().collect();
                 let nodes = self.informers.get::<Node>();
                 let renewals = futures::stream::iter(due)
                     .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node));

@@ -21,8 +21,9 @@ const INSIDE: &str = "CORACLE_TEST_OWN_NETWORK";
 /// Pause of the load between two writes.
 const LOAD_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long a master hears nothing of its nodes: their grace of 50 s, a review, and time to do harm.
-const SILENCE: Duration = Duration::from_secs(65);
+/// How long a master hears nothing of its nodes: 10 s in which it still renews their Leases, their grace of 50 s, a
+/// review, and time to do harm.
+const SILENCE: Duration = Duration::from_secs(78);
 
 async fn client(data: &Path) -> kube::Client {
     coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap()
