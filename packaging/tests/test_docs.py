@@ -57,7 +57,7 @@ def test_first_steps_of_an_edge_device(installed):
     with background(f"exec {server} --port 0 --peer-port 0") as master:
         kubeconfig = Path(read_until(master, "kubeconfig: "))
         [port] = re.findall(r"server: https://127.0.0.1:(\d+)", kubeconfig.read_text())
-        agent = agent.replace("DEVICE", "127.0.0.1").replace("6443", port)
+        agent = agent.replace("6443", port)
         agent = agent.replace("TOKEN", sh(token, stderr=None).strip())
         with background(f"exec {agent} --data-dir device --gateway-http-port 0 --gateway-https-port 0"):
             assert "hello answers at" in sh("coracle run coracle.local/samples/hello")
