@@ -100,8 +100,8 @@ async fn give_login(cluster: &Cluster, registry: &DockerRegistry, proof: Value) 
 /// What pulls from, and pushes to, the registry of one master.
 fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
     let puller = Puller::from(Store::open(None)?);
-    let url = master.url.clone();
-    puller.join(Default::default(), master.tls.clone(), move || vec![url.clone()]);
+    let servers = coracle_client::ApiServers::new(&[&master.url])?;
+    puller.join(servers.dialer(), master.tls.clone(), move || servers.urls());
     Ok(puller)
 }
 

@@ -74,7 +74,8 @@ impl ApiServers {
 
     fn of(mut servers: Vec<Authority>) -> Option<Self> {
         deduplicate(&mut servers);
-        let state = State { servers, term: CancellationToken::new(), failures: 0, dialer: Dialer::Tcp };
+        let dialer = Dialer::Tcp { silence_max: coracle_uplink::API_SILENCE_MAX };
+        let state = State { servers, term: CancellationToken::new(), failures: 0, dialer };
         (!state.servers.is_empty()).then(|| Self(Arc::new(Mutex::new(state))))
     }
 

@@ -54,7 +54,7 @@ impl Failover {
     ) -> Self {
         let dialer = servers.dialer();
         // An uplink has a heartbeat of its own, for all that it carries.
-        let ping_interval = matches!(dialer, Dialer::Tcp).then_some(PING_INTERVAL);
+        let ping_interval = matches!(dialer, Dialer::Tcp { .. }).then_some(PING_INTERVAL);
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let names: Arc<dyn ResolveServerName + Send + Sync> = match server_name {
             Some(name) => Arc::new(FixedServerNameResolver::new(name)),

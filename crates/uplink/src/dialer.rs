@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::Uri;
@@ -16,11 +17,13 @@ use crate::stream::BoxIo;
 use crate::tcp::connect;
 
 /// The connector of an HTTP client; TLS goes on top of it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub enum Dialer {
     /// To the host of each URL, by [`connect`].
-    #[default]
-    Tcp,
+    Tcp {
+        /// How long the host may acknowledge nothing.
+        silence_max: Duration,
+    },
     /// To the API server at the other end, whatever the URL says.
     Uplink(Uplink),
 }
@@ -43,7 +46,7 @@ impl Service<Uri> for Dialer {
         let dialer = self.clone();
         Box::pin(async move {
             let connection: BoxIo = match dialer {
-                Self::Tcp => Box::new(connect(url).await?),
+                Self::Tcp { silence_max } => Box::new(connect(url, silence_max).await?),
                 Self::Uplink(uplink) => uplink.open_api().await?,
             };
             Ok(TokioIo::new(Dialed(connection)))

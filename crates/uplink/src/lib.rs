@@ -50,5 +50,5 @@ pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use stream::{BoxIo, Io};
-pub use tcp::connect;
+pub use tcp::{API_SILENCE_MAX, SILENCE_MAX, connect};
 pub use wire::{ALPN, Port};

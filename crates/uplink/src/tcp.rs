@@ -15,28 +15,33 @@ use tower::Service as _;
 
 /// How long TCP may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often TCP probes a silent peer. Longer than any heartbeat, so that an uplink pays nothing for it.
-const KEEPALIVE: Duration = Duration::from_secs(15);
-/// Probes without an answer that end a connection. Bytes that are not acknowledged have about as long.
+/// Probes without an answer that end a connection.
 const KEEPALIVE_PROBES: u32 = 2;
+/// How long a peer may acknowledge nothing where the link may be bad. Its probes are rarer than any heartbeat, so an
+/// uplink pays nothing for them.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The same for an API server that is dialled directly: another one can take its place.
+pub const API_SILENCE_MAX: Duration = Duration::from_secs(6);
 
 static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 
 /// Opens a TCP connection to the host of a URL. That of an `https` URL goes through `HTTPS_PROXY` by `CONNECT`
-/// (RFC 9110, section 9.3.6), unless `NO_PROXY` names the host or it is this machine.
+/// (RFC 9110, section 9.3.6), unless `NO_PROXY` names the host or it is this machine. The connection fails when the peer
+/// has acknowledged neither bytes nor keep-alive probes for `silence_max`, which is at least three seconds.
 ///
 /// # Errors
 /// Why there is none; the text names the proxy where one was asked.
-pub async fn connect(url: Uri) -> io::Result<TcpStream> {
+pub async fn connect(url: Uri, silence_max: Duration) -> io::Result<TcpStream> {
+    let keepalive = silence_max / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    tcp.set_keepalive(Some(KEEPALIVE));
-    tcp.set_keepalive_interval(Some(KEEPALIVE));
+    tcp.set_keepalive(Some(keepalive));
+    tcp.set_keepalive_interval(Some(keepalive));
     tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
     #[cfg(target_os = "linux")]
-    tcp.set_tcp_user_timeout(Some(KEEPALIVE * (KEEPALIVE_PROBES + 2)));
+    tcp.set_tcp_user_timeout(Some(silence_max));
     let proxy = PROXIES.intercept(&url).filter(|_| url.scheme_str() == Some("https") && !is_loopback(&url));
     let Some(proxy) = proxy else {
         return tcp.call(url).await.map(TokioIo::into_inner).map_err(|error| io::Error::other(cause(&error)));

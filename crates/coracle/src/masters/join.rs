@@ -107,7 +107,8 @@ async fn ask(
 /// When it cannot be reached, or is another.
 pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("its address")?;
-    let stream = coracle_uplink::connect(url).await.context("it cannot be reached")?;
+    let stream =
+        coracle_uplink::connect(url, coracle_uplink::SILENCE_MAX).await.context("it cannot be reached")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.authority)?));
     let name = ServerName::try_from(host.to_owned()).context("its name")?;

@@ -18,7 +18,7 @@ use self::session::Opener;
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::stream::BoxIo;
-use crate::tcp::connect;
+use crate::tcp::{API_SILENCE_MAX, connect};
 use crate::wire::{Port, Target};
 
 /// Streams that wait for the owner of a port; further ones are closed.
@@ -216,7 +216,7 @@ impl State {
 async fn connect_any(masters: &[String]) -> Result<BoxIo, Error> {
     let mut why = String::new();
     for url in masters.iter().filter_map(|url| url.parse().ok()) {
-        match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url)).await {
+        match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url, API_SILENCE_MAX)).await {
             Ok(Ok(connection)) => return Ok(Box::new(connection)),
             Ok(Err(error)) => why = error.to_string(),
             Err(elapsed) => why = elapsed.to_string(),

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Listeners;
 use crate::error::Error;
 use crate::stream::Stream;
-use crate::tcp::{bare_host, connect};
+use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
 
 /// A heartbeat that is not answered after so long makes the master suspect...
@@ -96,7 +96,7 @@ pub(super) async fn handshake(
     let offline = |why: &dyn std::fmt::Display| Error::Offline { why: format!("{master}: {why}") };
     let url: Uri = master.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
-    let socket = connect(url).await.map_err(|error| offline(&error))?;
+    let socket = connect(url, tcp::SILENCE_MAX).await.map_err(|error| offline(&error))?;
     let socket = tls
         .connect(name, BufReader::with_capacity(READ_BYTES, socket))
         .await
