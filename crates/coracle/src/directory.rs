@@ -66,7 +66,7 @@ pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationTok
                 loop {
                     while changes.try_next().is_some() {}
                     tell(nodes.list().iter().filter_map(|node| services::node(node)).collect());
-                    changes.next().await;
+                    while changes.next().await.is_some_and(|change| !moves_pods(&change)) {}
                 }
             };
             tokio::select! {
@@ -76,6 +76,12 @@ pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationTok
         }
     }));
     directory
+}
+
+/// Whether the directory is another after this change. Most changes of a Node are of its status.
+fn moves_pods(change: &Change<core::Node>) -> bool {
+    matches!(change, Change::Deleted(_))
+        || change.old().is_none_or(|old| services::node_matters(old, change.object()))
 }
 
 fn line(node: &Node) -> String {

@@ -48,7 +48,8 @@ impl Heartbeats {
                 let now = self.api.hub().kubelets(HEARD_WITHIN).into_iter().collect();
                 let before: HashSet<String> = std::mem::replace(&mut heard, now);
                 let in_turn = heard.iter().filter(|node| turns.hash_one(node) % PERIOD_S == turn);
-                let due: Vec<String> = in_turn.chain(before.difference(&heard)).cloned().collect();
+                // Those first that have no further turn.
+                let due: Vec<String> = before.difference(&heard).chain(in_turn).cloned().collect();
                 let nodes = self.informers.get::<Node>();
                 let renewals = futures::stream::iter(due)
                     .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node));
