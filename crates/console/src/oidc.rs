@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_api::status::Status;
 use form_urlencoded::Serializer;
 use http::request::Parts;
+use http::uri::Authority;
 use http::{Request, header};
 use serde::Deserialize;
 use serde_json::Value;
@@ -153,11 +154,32 @@ fn form(fields: &[(&str, &str)]) -> String {
     Serializer::new(String::new()).extend_pairs(fields).finish()
 }
 
-/// The client's secret is lent to the console alone, not to other applications of the same client.
+/// The client's secret is lent to consoles alone, not to other applications of the same client. The caller chooses the
+/// `Host`, so what protects them is the path: the issuer takes only registered addresses, and theirs have another.
 fn check_redirect(parts: &Parts, uri: &str) -> Result<(), Status> {
-    let own = |scheme| format!("{scheme}://{}{CALLBACK}", wire::authority(parts));
-    if uri == own("https") || uri == own("http") {
+    let authority = wire::authority(parts);
+    let own = |scheme| format!("{scheme}://{authority}{CALLBACK}");
+    if authority.parse::<Authority>().is_ok() && (uri == own("https") || uri == own("http")) {
         return Ok(());
     }
     Err(Status::bad_request(format!("redirectUri must be {CALLBACK} of this server")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_header_cannot_bring_another_path() {
+        let passes = |host: &str| {
+            let (parts, ()) = Request::get("/").header(header::HOST, host).body(()).unwrap().into_parts();
+            check_redirect(&parts, &format!("https://{host}{CALLBACK}")).is_ok()
+        };
+        assert!(passes("console.example:6443") && passes("[::1]:6443"));
+        assert!(
+            !["wiki.example/callback#", "wiki.example/callback?", "wiki.example#", ""]
+                .into_iter()
+                .any(passes)
+        );
+    }
 }

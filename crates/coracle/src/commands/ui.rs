@@ -5,7 +5,7 @@
 //! this command, which checks the server's certificate and passes the bytes on. It adds no credentials, so other
 //! users of this machine gain nothing by the port.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::told_to_stop;
@@ -29,6 +30,11 @@ use crate::images::kubeconfig_path;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections that are forwarded at a time; more wait to be accepted.
 const CONNECTIONS_MAX: usize = 512;
+/// How long a browser may take for the head of its first request, and how large that may be.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+const HEAD_BYTES_MAX: usize = 64 << 10;
+const MISDIRECTED: &[u8] =
+    b"HTTP/1.1 421 Misdirected Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let kubeconfig = kubeconfig_path(arguments.kubeconfig.as_deref(), &arguments.dir.data_dir);
@@ -60,7 +66,7 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
 
 /// Prints the address and opens it, where there is a browser.
 fn show(url: &str, open: bool) -> Result<()> {
-    writeln!(std::io::stdout(), "{url}")?;
+    writeln!(io::stdout(), "{url}")?;
     if !open {
         return Ok(());
     }
@@ -129,31 +135,60 @@ impl Upstream {
             ensure!(status.ends_with(b" 200"));
             Ok(address)
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, probe).await.ok()?.ok()
+        timeout(CONNECT_TIMEOUT, probe).await.ok()?.ok()
     }
 
     async fn forward(self: Arc<Self>, listener: TcpListener) -> Result<()> {
         let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let turn = Arc::clone(&turns).acquire_owned().await?;
-            let (mut browser, _) = listener.accept().await?;
+            let (browser, _) = listener.accept().await?;
             let server = Arc::clone(&self);
             tokio::spawn(async move {
-                let connect = async {
-                    let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
-                    stream.set_nodelay(true).and(browser.set_nodelay(true))?;
-                    server.tls.connect(server.name.clone(), stream).await
-                };
-                match tokio::time::timeout(CONNECT_TIMEOUT, connect)
-                    .await
-                    .unwrap_or_else(|late| Err(late.into()))
-                {
-                    // Browsers end connections in every way; that is nothing to report.
-                    Ok(mut stream) => drop(tokio::io::copy_bidirectional(&mut browser, &mut stream).await),
-                    Err(error) => eprintln!("{}: {error}", server.url),
+                if let Err(error) = server.relay(browser).await {
+                    eprintln!("{}: {error}", server.url);
                 }
                 drop(turn);
             });
         }
     }
+
+    /// Fails only for the server: browsers end connections in every way, and that is nothing to report.
+    async fn relay(&self, mut browser: TcpStream) -> io::Result<()> {
+        // Browsers open connections ahead of their need; such a one is closed without an answer.
+        let Ok(begun) = timeout(HEAD_TIMEOUT, read_local_request(&mut browser)).await else { return Ok(()) };
+        let Some(begun) = begun else {
+            let _ = browser.write_all(MISDIRECTED).await;
+            return Ok(());
+        };
+        let connect = async {
+            let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+            stream.set_nodelay(true).and(browser.set_nodelay(true))?;
+            self.tls.connect(self.name.clone(), stream).await
+        };
+        let mut server = timeout(CONNECT_TIMEOUT, connect).await??;
+        server.write_all(&begun).await?;
+        server.flush().await?;
+        let _ = tokio::io::copy_bidirectional(&mut browser, &mut server).await;
+        Ok(())
+    }
+}
+
+/// Reads at least the head of a connection's first request; `None` unless its `Host` is this machine. Any site can have
+/// its name resolve to 127.0.0.1 (DNS rebinding), and would reach a server that it cannot otherwise. Browsers use a
+/// connection of HTTP/1 for one host only, so later requests need no look.
+async fn read_local_request(browser: &mut TcpStream) -> Option<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(4096);
+    while bytes.len() < HEAD_BYTES_MAX && browser.read_buf(&mut bytes).await.ok()? > 0 {
+        let mut headers = [httparse::EMPTY_HEADER; 100];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(&bytes).ok()?.is_complete() {
+            let host = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"))?;
+            let authority = http::uri::Authority::try_from(host.value).ok()?;
+            let host = authority.host();
+            // Pods' pages are below `localhost`.
+            return (host == "127.0.0.1" || host.rsplit('.').next() == Some("localhost")).then_some(bytes);
+        }
+    }
+    None
 }

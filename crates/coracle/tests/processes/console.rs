@@ -12,8 +12,12 @@ use crate::{coracle, failure, output, start_master, started};
 /// The whole answer to a request in plain HTTP, at the server of an address that `coracle ui` printed.
 fn ask(url: &str, request_line: &str, body: &str) -> String {
     let address = url.strip_prefix("http://").unwrap().split('/').next().unwrap();
+    ask_as(address, address, request_line, body)
+}
+
+fn ask_as(address: &str, host: &str, request_line: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    let head = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let head = format!("Host: {host}\r\nConnection: close\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{request_line} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
     let mut answer = Vec::new();
     // A refusal may be a reset.
@@ -42,6 +46,11 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
     assert!(signs_in(&forwarded));
     let secrets = ask(&forwarded, "GET /api/v1/secrets", "");
     assert!(secrets.contains("system:anonymous") && secrets.starts_with("HTTP/1.1 403"), "{secrets}");
+    let port = forwarded.split('/').nth(2).unwrap();
+    for (host, status) in [("localhost", 200), ("rebound.example", 421), ("localhost.example", 421)] {
+        let answer = ask_as(port, host, "GET /ui/api/config", "");
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {answer}");
+    }
 
     let page = ask(&local, "GET /ui/", "");
     if Path::new(env!("CORACLE_ROOT")).join("crates/coracle/console/index.html").exists() {
