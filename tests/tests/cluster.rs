@@ -141,8 +141,7 @@ impl Cluster {
     /// Describes a cluster of one worker without state on disk; await it to start it.
     #[must_use]
     pub fn start() -> Builder {
-        let config =
-            ClusterConfig { port: 0, ephemeral: true, node_ip: own_address(), ..ClusterConfig::default() };
+        let config = ClusterConfig { port: 0, node_ip: own_address(), ..ClusterConfig::ephemeral() };
         Builder { config }
     }
 

@@ -110,17 +110,14 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// An ephemeral cluster keeps its images and pods on a full disk unless told otherwise: those of CI often have but
-    /// a few percent left, and an image that was loaded cannot be pulled again.
-    fn node_settings(&self) -> Settings {
-        let mut settings = self.node.clone();
-        if self.ephemeral && settings.image_gc == Settings::default().image_gc {
-            settings.image_gc.high_percent = 100;
-        }
-        if self.ephemeral && settings.eviction.thresholds == eviction::Policy::default().thresholds {
-            settings.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::Memory);
-        }
-        settings
+    /// The defaults of a cluster that keeps nothing. Its nodes keep their images and pods on a full disk: those of CI
+    /// often have but a few percent left, and an image that was loaded cannot be pulled again.
+    #[must_use]
+    pub fn ephemeral() -> Self {
+        let mut node = Settings::default();
+        node.image_gc.high_percent = 100;
+        node.eviction.thresholds.retain(|threshold| threshold.signal == eviction::Signal::Memory);
+        Self { ephemeral: true, node, ..Self::default() }
     }
 }
 
@@ -190,7 +187,7 @@ impl Cluster {
             images,
             image_pulls: pulls(dir.path()),
             node_ip: config.node_ip,
-            settings: config.node_settings(),
+            settings: config.node.clone(),
             gateway: config.gateway.clone(),
             dir,
         };

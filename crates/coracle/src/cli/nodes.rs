@@ -110,9 +110,10 @@ pub struct NodeArgs {
     /// Run the pods that the files of this directory describe, whatever the API server says.
     #[arg(long, value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
-    /// What must be left of the machine; pods end where it is less.
-    #[arg(long, value_name = "LIST", default_value = eviction::HARD_DEFAULT)]
-    pub eviction_hard: Thresholds,
+    /// What must be left of the machine; pods end where it is less [default: memory.available<100Mi, and unless the
+    /// cluster is ephemeral nodefs.available<5%,nodefs.inodesFree<5%].
+    #[arg(long, value_name = "LIST")]
+    pub eviction_hard: Option<Thresholds>,
     /// The same, with time for it to pass.
     #[arg(long, value_name = "LIST", default_value = "")]
     pub eviction_soft: Thresholds,
@@ -152,34 +153,35 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// As the kubelet takes it.
+    /// As the kubelet takes it; `defaults` has the thresholds that were not given.
     #[must_use]
-    pub fn settings(&self) -> Settings {
+    pub fn settings(&self, defaults: &Settings) -> Settings {
         Settings {
             allow_host_path: self.allow_host_path,
             allow_host_network: self.allow_host_network,
             autonomous: self.autonomous,
             devices: self.devices.clone(),
             exposed_host_ports: self.expose_host_ports.clone(),
-            image_gc: self.image_gc.policy(),
+            image_gc: self.image_gc.policy(defaults.image_gc),
             log_rotation: log_rotation::Policy {
                 max_bytes: self.container_log_max_size,
                 max_files: usize::from(self.container_log_max_files),
             },
             static_pods: self.pod_manifest_path.clone(),
-            eviction: self.eviction(),
+            eviction: self.eviction(&defaults.eviction),
             reserved: self.kube_reserved + self.system_reserved,
             shutdown_grace: self.shutdown_grace_period,
             shutdown_grace_critical: self.shutdown_grace_period_critical_pods,
         }
     }
 
-    fn eviction(&self) -> eviction::Policy {
+    fn eviction(&self, defaults: &eviction::Policy) -> eviction::Policy {
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let grace_s = seconds(self.eviction_soft_grace_period).max(1);
+        let hard = self.eviction_hard.as_ref().map_or(&defaults.thresholds, |given| &given.0);
         let soft = self.eviction_soft.0.iter().map(|one| Threshold { grace_s, ..*one });
         eviction::Policy {
-            thresholds: self.eviction_hard.0.iter().copied().chain(soft).collect(),
+            thresholds: hard.iter().copied().chain(soft).collect(),
             transition_s: seconds(self.eviction_pressure_transition_period),
             pod_grace_s: i64::from(self.eviction_max_pod_grace_period),
         }
@@ -190,22 +192,21 @@ impl NodeArgs {
 #[derive(Debug, Clone, Copy, Args)]
 #[command(next_help_heading = "Images")]
 pub struct ImageGcArgs {
-    /// Disk usage in percent from which unused images are removed; 100 for never.
-    #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u8).range(0..=100))]
-    pub image_gc_high_threshold: u8,
+    /// Disk usage in percent from which unused images are removed; 100 for never [default: 85, and 100 in an ephemeral
+    /// cluster].
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub image_gc_high_threshold: Option<u8>,
     /// Disk usage in percent down to which they are.
     #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub image_gc_low_threshold: u8,
 }
 
 impl ImageGcArgs {
-    /// As the kubelet takes it.
-    #[must_use]
-    pub fn policy(self) -> image_gc::Policy {
+    fn policy(self, defaults: image_gc::Policy) -> image_gc::Policy {
         image_gc::Policy {
-            high_percent: self.image_gc_high_threshold,
+            high_percent: self.image_gc_high_threshold.unwrap_or(defaults.high_percent),
             low_percent: self.image_gc_low_threshold,
-            ..image_gc::Policy::default()
+            ..defaults
         }
     }
 }
@@ -221,4 +222,29 @@ fn bytes(text: &str) -> Result<u64, String> {
     let parsed = text.parse::<Quantity>().map_err(|_| format!("{text:?} is no quantity such as 10Mi"))?;
     let bytes = u64::try_from(parsed.units()).ok().filter(|bytes| *bytes > 0);
     bytes.ok_or_else(|| format!("{text:?} is no size of a file"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+    use crate::cluster::ClusterConfig;
+
+    #[test]
+    fn an_ephemeral_cluster_takes_the_usual_thresholds_when_they_are_written_out() {
+        let of = |flags: &[&str]| {
+            let Command::Up(up) = Cli::parse_from([&["coracle", "up"], flags].concat()).command else {
+                panic!()
+            };
+            let settings = up.node.settings(&ClusterConfig::ephemeral().node);
+            (settings.image_gc.high_percent, settings.eviction.thresholds.len())
+        };
+        assert_eq!(of(&[]), (100, 1));
+        assert_eq!(
+            of(&["--image-gc-high-threshold", "85", "--eviction-hard", eviction::HARD_DEFAULT]),
+            (85, 3)
+        );
+    }
 }

@@ -84,7 +84,7 @@ async fn run(
     arguments: &cli::NodeArgs,
     launch: Option<Launch>,
 ) -> Result<()> {
-    let settings = arguments.settings();
+    let settings = arguments.settings(&coracle_kubelet::Settings::default());
     let grace = settings.shutdown_grace;
     let mut renewals = Renewals::default();
     let identity = membership.identity(&mut renewals)?;

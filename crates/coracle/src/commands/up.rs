@@ -41,6 +41,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         NodeIp::Fixed(address) => (address, None),
         NodeIp::Auto => LoopbackBlock::reserve().map(|block| (block.first(), Some(block)))?,
     };
+    let defaults = if arguments.ephemeral { ClusterConfig::ephemeral() } else { ClusterConfig::default() };
     let config = ClusterConfig {
         data_dir: (!arguments.ephemeral).then(|| arguments.dir.data_dir.clone()),
         ephemeral: arguments.ephemeral,
@@ -63,7 +64,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         console: arguments.console,
         load_balancer_range: arguments.controllers.load_balancer_range,
         acme: arguments.acme,
-        node: arguments.node.settings(),
+        node: arguments.node.settings(&defaults.node),
         gateway: arguments.node.gateway.settings(),
         overrides: Overrides::default(),
     };

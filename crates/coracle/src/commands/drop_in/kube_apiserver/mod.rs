@@ -88,13 +88,12 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
         (Some(list), _) => format!("{list},{CONTROLLERS_OF_NODES}"),
     };
     let mut config = ClusterConfig {
-        ephemeral: true,
         port: 0,
         agents: nodes,
         datastore: Some(flags.datastore()),
         security: flags.security()?,
         overrides: flags.overrides()?,
-        ..ClusterConfig::default()
+        ..ClusterConfig::ephemeral()
     };
     config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
     config.console.no_console = true;
