@@ -113,6 +113,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
         ("PATCH", NODE, labels(json!({"coracle.dev/autonomous": null}))),
         ("PATCH", &format!("{NODE}/status"), labels(json!({"coracle.dev/autonomous": "false"}))),
         ("PATCH", NODE, grant.clone()),
+        ("PATCH", NODE, json!({"spec": {"podCIDR": "10.200.0.0/24", "podCIDRs": ["10.200.0.0/24"]}})),
         ("PATCH", NODE, json!({"metadata": {"finalizers": ["example.com/stay"]}})),
         ("PATCH", "/api/v1/namespaces/kube-system/configmaps/coracle-master-m", json!({})),
     ];
