@@ -73,6 +73,9 @@ async fn requests_fail_or_wait_but_the_clusters_own() -> Result<()> {
         ..Default::default()
     };
     controls.inject(Fault::Api(twice)).await?;
+    let stranger = http::Request::get("/api/v1/configmaps").header("impersonate-user", "stranger");
+    let refused = cluster.client().request_text(stranger.body(Vec::new())?).await;
+    ensure!(matches!(refused, Err(kube::Error::Api(status)) if status.code == 403));
     for _ in 0..2 {
         ensure!(matches!(maps.list(&all).await, Err(kube::Error::Api(status)) if status.code == 429));
     }

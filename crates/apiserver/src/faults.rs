@@ -129,6 +129,11 @@ impl Faults {
         self.0.cleared.send_replace(());
     }
 
+    /// Whether any request may be delayed or failed.
+    pub(crate) fn affect_requests(&self) -> bool {
+        !self.0.requests.lock().is_empty()
+    }
+
     /// Delays or fails a request, if a fault says so.
     pub(crate) async fn inject(&self, info: &RequestInfo, user: &str) -> Result<(), Status> {
         let Some((fault, mut cleared)) = self.take(info, user) else { return Ok(()) };

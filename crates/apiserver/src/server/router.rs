@@ -279,7 +279,10 @@ impl Front {
         if let Some(record) = record {
             record.received(parts, info, &user).await;
         }
-        if let Some(faults) = &self.config.faults {
+        // Who is refused anyway does not use a fault up.
+        if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.affect_requests())
+            && self.authorizer.authorize(&user, info).await.is_ok()
+        {
             faults.inject(info, &user.name).await?;
         }
         if is_stream(info) {
