@@ -3,7 +3,7 @@
 //! An idle pipe holds no buffer.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -86,8 +86,13 @@ impl End {
     }
 
     /// Writes as much as there is room for; waits where there is none.
-    pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        if data.is_empty() {
+    pub(crate) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length == 0 {
             return Poll::Ready(Ok(0));
         }
         let mut direction = self.outgoing().lock();
@@ -102,8 +107,14 @@ impl End {
             remember(&mut direction.writer, cx);
             return Poll::Pending;
         }
-        let count = room.min(data.len());
-        direction.bytes.extend(&data[..count]);
+        let count = room.min(length);
+        direction.bytes.reserve(count);
+        let mut left = count;
+        for part in parts {
+            let taken = &part[..part.len().min(left)];
+            direction.bytes.extend(taken);
+            left -= taken.len();
+        }
         let reader = direction.reader.take();
         drop(direction);
         wake(reader);
@@ -205,7 +216,7 @@ mod tests {
     }
 
     async fn write(end: &mut End, data: &[u8]) -> io::Result<usize> {
-        poll_fn(|cx| end.poll_write(cx, data)).await
+        poll_fn(|cx| end.poll_write(cx, &[IoSlice::new(data)])).await
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //! always the fabric's, never the host's.
 
 use std::fmt;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -124,15 +124,28 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let polled = match &mut this.io {
-            Io::Pipe(end) => end.poll_write(cx, data),
-            Io::Host(socket) => Pin::new(socket).poll_write(cx, data),
+        let polled = match (&mut this.io, parts) {
+            (Io::Pipe(end), _) => end.poll_write(cx, parts),
+            (Io::Host(socket), [only]) => Pin::new(socket).poll_write(cx, only),
+            (Io::Host(socket), _) => Pin::new(socket).poll_write_vectored(cx, parts),
         };
         if let (Some(traffic), Poll::Ready(Ok(bytes))) = (&this.traffic, &polled) {
             traffic.add_sent(*bytes);
         }
         polled
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

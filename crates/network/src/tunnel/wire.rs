@@ -13,10 +13,13 @@
 //! two bytes, big endian, and as many bytes; a length of 0 is a half-close. A stream that
 //! ends without one was reset.
 
-use std::io;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
+use std::task::Poll;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::stream::Stream;
 
@@ -26,11 +29,12 @@ const VERSION: u8 = 1;
 const VERSION_WITH_CLIENT: u8 = 3;
 /// Bytes of the largest frame; a longer one is a protocol error and resets the stream.
 const FRAME_BYTES_MAX: usize = 8 * 1024;
-/// Bytes that a stream reads at once, in each direction: at first, and at most.
-const BATCH_BYTES_MIN: usize = 2 * 1024;
-pub(super) const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// Bytes before a frame's content.
 const LENGTH_BYTES: usize = 2;
+/// Bytes of frames that a stream moves at once, in each direction: at first, and at most. With all that the layers below
+/// add, the most stays within the 64 KiB that TLS and a relay take in one piece.
+const BATCH_BYTES_MIN: usize = 2 * 1024;
+pub(super) const BATCH_BYTES_MAX: usize = 7 * (LENGTH_BYTES + FRAME_BYTES_MAX);
 
 /// Who is connected to whom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,20 +150,13 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let (mut batch, mut frames) = (Batch::default(), Vec::new());
+    let mut batch = Batch::default();
     loop {
-        let bytes = batch.read(local).await?;
-        if bytes.is_empty() {
-            tunnel.write_all(&[0; LENGTH_BYTES]).await?;
+        let (frames, has_ended) = batch.read_into_frames(local).await;
+        tunnel.write_all(frames).await?;
+        if has_ended? {
             return tunnel.flush().await;
         }
-        frames.clear();
-        for content in bytes.chunks(FRAME_BYTES_MAX) {
-            // At most FRAME_BYTES_MAX, which two bytes can say.
-            frames.extend((content.len() as u16).to_be_bytes());
-            frames.extend_from_slice(content);
-        }
-        tunnel.write_all(&frames).await?;
     }
 }
 
@@ -174,15 +171,21 @@ where
         if bytes.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (count, has_ended) = decoder.unframe(bytes)?;
-        local.write_all(&bytes[..count]).await?;
+        let (mut contents, has_ended) = decoder.unframe(bytes)?;
+        let mut unwritten = &mut contents[..];
+        while !unwritten.is_empty() {
+            match local.write_vectored(unwritten).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => IoSlice::advance_slices(&mut unwritten, count),
+            }
+        }
         if has_ended {
             return local.shutdown().await;
         }
     }
 }
 
-/// A buffer that doubles whenever a read fills it: a stream in bulk moves in few large steps, and thousands of quiet
+/// A buffer that doubles whenever it is filled: a stream in bulk moves in few large steps, and thousands of quiet
 /// ones hold little.
 #[derive(Default)]
 struct Batch {
@@ -191,12 +194,46 @@ struct Batch {
 }
 
 impl Batch {
-    async fn read<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<&mut [u8]> {
-        if self.filled == self.buffer.len() {
-            self.buffer.resize((self.filled * 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX), 0);
-        }
+    async fn read<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<&[u8]> {
+        self.empty();
         self.filled = reader.read(&mut self.buffer).await?;
-        Ok(&mut self.buffer[..self.filled])
+        Ok(&self.buffer[..self.filled])
+    }
+
+    /// Waits for bytes, and reads all that are there to their places in frames. The second says what follows them:
+    /// more, the half-close, which is then the last frame, or an error.
+    async fn read_into_frames<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> (&[u8], io::Result<bool>) {
+        self.empty();
+        let has_ended = poll_fn(|cx| {
+            while let Some((length, room)) =
+                self.buffer[self.filled..].split_first_chunk_mut::<LENGTH_BYTES>()
+                && !room.is_empty()
+            {
+                let end = room.len().min(FRAME_BYTES_MAX);
+                let mut content = ReadBuf::new(&mut room[..end]);
+                match Pin::new(&mut *reader).poll_read(cx, &mut content)? {
+                    Poll::Pending if self.filled == 0 => return Poll::Pending,
+                    Poll::Pending => break,
+                    Poll::Ready(()) => {}
+                }
+                let count = content.filled().len();
+                // At most FRAME_BYTES_MAX, which two bytes can say.
+                *length = (count as u16).to_be_bytes();
+                self.filled += LENGTH_BYTES + count;
+                if count == 0 {
+                    return Poll::Ready(Ok(true));
+                }
+            }
+            Poll::Ready(Ok(false))
+        });
+        let has_ended = has_ended.await;
+        (&self.buffer[..self.filled], has_ended)
+    }
+
+    fn empty(&mut self) {
+        if std::mem::take(&mut self.filled) + LENGTH_BYTES >= self.buffer.len() {
+            self.buffer.resize((self.buffer.len() * 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX), 0);
+        }
     }
 }
 
@@ -210,25 +247,25 @@ struct Decoder {
 }
 
 impl Decoder {
-    /// Moves the frames' content to the front. Gives its length, and whether the half-close follows it.
-    fn unframe(&mut self, bytes: &mut [u8]) -> io::Result<(usize, bool)> {
-        let (mut read, mut kept) = (0, 0);
-        while let Some(&byte) = bytes.get(read) {
+    /// The frames' contents, none of them empty, and whether the half-close follows them.
+    fn unframe<'a>(&mut self, mut bytes: &'a [u8]) -> io::Result<(Vec<IoSlice<'a>>, bool)> {
+        let mut contents = Vec::new();
+        while let Some((&byte, rest)) = bytes.split_first() {
             if self.left > 0 {
-                let count = self.left.min(bytes.len() - read);
-                bytes.copy_within(read..read + count, kept);
-                (read, kept, self.left) = (read + count, kept + count, self.left - count);
+                let (content, rest) = bytes.split_at(self.left.min(bytes.len()));
+                contents.push(IoSlice::new(content));
+                (bytes, self.left) = (rest, self.left - content.len());
                 continue;
             }
-            read += 1;
+            bytes = rest;
             match self.high.take().map(|high| usize::from(u16::from_be_bytes([high, byte]))) {
                 None => self.high = Some(byte),
-                Some(0) => return Ok((kept, true)),
+                Some(0) => return Ok((contents, true)),
                 Some(length @ ..=FRAME_BYTES_MAX) => self.left = length,
                 Some(_) => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
-        Ok((kept, false))
+        Ok((contents, false))
     }
 }
 
@@ -273,14 +310,14 @@ mod tests {
         let wire = b"\0\x02ab\0\x03cde\0\0after";
         for size in 1..=wire.len() {
             let (mut decoder, mut content) = (Decoder::default(), Vec::new());
-            let has_ended = wire.to_vec().chunks_mut(size).any(|piece| {
-                let (count, has_ended) = decoder.unframe(piece).unwrap();
-                content.extend_from_slice(&piece[..count]);
+            let has_ended = wire.chunks(size).any(|piece| {
+                let (contents, has_ended) = decoder.unframe(piece).unwrap();
+                contents.iter().for_each(|part| content.extend_from_slice(part));
                 has_ended
             });
             assert_eq!((content.as_slice(), has_ended), (&b"abcde"[..], true), "{size}");
         }
-        assert!(Decoder::default().unframe(&mut [0x20, 1]).is_err());
+        assert!(Decoder::default().unframe(&[0x20, 1]).is_err());
     }
 
     #[tokio::test]
@@ -288,5 +325,16 @@ mod tests {
         assert!(Header::read(&mut &[2, 4, 1, 1, 1, 1, 0, 1][..]).await.is_err());
         assert!(Header::read(&mut &[1, 5, 1, 1, 1, 1, 0, 1][..]).await.is_err());
         assert!(Verdict::read(&mut &[9][..]).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn bytes_of_any_length_arrive_as_they_were_sent() {
+        for length in [0, 1, BATCH_BYTES_MIN - 3, BATCH_BYTES_MIN - 2, FRAME_BYTES_MAX, 5 * BATCH_BYTES_MAX] {
+            let sent: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
+            let (mut wire, mut received) = (Vec::new(), Vec::new());
+            outward(&mut &sent[..], &mut wire).await.unwrap();
+            inward(&mut &wire[..], &mut received).await.unwrap();
+            assert!(received == sent, "{length}");
+        }
     }
 }
