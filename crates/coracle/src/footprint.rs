@@ -1,8 +1,9 @@
 //! Memory that only a process's start needed: most code runs once, the tables that the loader relocates it by
-//! are read once, and all of it stays mapped for ever.
+//! are read once, and all of it stays mapped for ever. The allocator gives back what is free only when it is next asked
+//! for much, which an idle process never does.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
 use std::time::Duration;
 
 use rustix::mm::{Advice, madvise};
@@ -16,17 +17,25 @@ const STARTS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 pub(crate) async fn forget_start() {
     for start in STARTS {
         tokio::time::sleep(start).await;
+        purge_heap();
         if let Err(error) = unmap() {
             tracing::debug!(%error, "what the start needed stays mapped");
         }
     }
 }
 
+#[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
+fn purge_heap() {
+    // SAFETY: it touches only free memory, and may be called by any thread at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 #[expect(unsafe_code, reason = "the system is told of addresses")]
 fn unmap() -> io::Result<()> {
     let program = fs::read_link("/proc/self/exe")?;
-    let maps = fs::read_to_string("/proc/self/maps")?;
-    for (start, length) in maps.lines().filter_map(|line| unwritten(line, &program.to_string_lossy())) {
+    // Line by line: with the pool of instances the list has a megabyte.
+    for line in BufReader::new(File::open("/proc/self/maps")?).lines() {
+        let Some((start, length)) = unwritten(&line?, &program.to_string_lossy()) else { continue };
         // SAFETY: a private mapping of a file that cannot be written to has the file's contents, and gets
         // them again.
         unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, Advice::LinuxDontNeed)? };

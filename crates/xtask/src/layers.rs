@@ -19,6 +19,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Drivers.
     ("coracle-clock", &[]),
     ("coracle-gather", &[]),
+    ("base2histogram", &[]),
     ("coracle-store", &["coracle-gather"]),
     ("coracle-pki", &[]),
     ("coracle-acme", &["coracle-pki"]),
