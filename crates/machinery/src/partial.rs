@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 
 /// The metadata of one object.
 pub fn object(object: &Value) -> Value {
-    let metadata = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
-    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
+    let mut partial = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1"});
+    // Not by `json!`, which would copy it once more.
+    partial["metadata"] = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
+    partial
 }
 
 /// A list of metadata, with the list's own metadata.

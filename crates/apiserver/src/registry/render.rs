@@ -293,11 +293,9 @@ fn partial_json(object: &[u8], version: MetaVersion) -> Result<Vec<u8>, Status> 
 }
 
 fn partial(object: &Value, version: MetaVersion) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata",
-        "apiVersion": version.api_version(),
-        "metadata": object.get("metadata").cloned().unwrap_or_else(|| json!({})),
-    })
+    let mut partial = coracle_machinery::partial::object(object);
+    partial["apiVersion"] = json!(version.api_version());
+    partial
 }
 
 fn table_of(

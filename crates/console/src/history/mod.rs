@@ -85,6 +85,8 @@ impl History {
             return Ok(match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {
                 Ok(upgrade) => upgrade
                     .protocols(["binary.k8s.io"])
+                    .read_buffer_size(MESSAGE_BYTES_MAX)
+                    .max_frame_size(MESSAGE_BYTES_MAX)
                     .max_message_size(MESSAGE_BYTES_MAX)
                     .on_upgrade(|socket| send(socket, lines)),
                 Err(refused) => refused.into_response(),

@@ -92,11 +92,14 @@ fn row(cells: Vec<Value>, object: &Value, include: Include) -> Value {
         Include::Metadata => partial::object(object),
         Include::Object => object.clone(),
     };
-    json!({"cells": cells, "object": shown})
+    Value::from_iter([("cells", cells.into()), ("object", shown)])
 }
 
+/// Columns and rows are moved in; `json!` would copy them.
 fn table(columns: Vec<Value>, rows: Vec<Value>) -> Value {
-    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
+    let mut table = json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}});
+    (table["columnDefinitions"], table["rows"]) = (columns.into(), rows.into());
+    table
 }
 
 /// What renders the cells of a built-in kind.

@@ -9,7 +9,7 @@ use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt as _;
+use futures::{SinkExt as _, StreamExt as _};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::request::Parts;
 use http::{Response, StatusCode};
@@ -20,6 +20,9 @@ const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 /// How the subprotocol begins that carries a token, as with kube-apiserver.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+/// Bytes of a message from a client, which has nothing to say; a longer one ends the connection. The buffer for them is
+/// cleared at each look at the socket, which is after each event.
+const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// A browser cannot set the headers of a WebSocket. This makes them of what it sends in their place: `Authorization`
 /// of a subprotocol, which no node or pod sees then, and for a watch `Accept` of the parameter `as`.
@@ -57,7 +60,11 @@ pub(super) async fn carry(parts: &Parts, info: &RequestInfo, answer: Response<Bo
     match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {
         Ok(upgrade) => {
             let body = answer.into_body();
-            upgrade.protocols([BINARY, BASE64]).on_upgrade(move |socket| send(socket, body, is_watch))
+            let upgrade = upgrade.read_buffer_size(MESSAGE_BYTES_MAX).max_message_size(MESSAGE_BYTES_MAX);
+            upgrade
+                .max_frame_size(MESSAGE_BYTES_MAX)
+                .protocols([BINARY, BASE64])
+                .on_upgrade(move |socket| send(socket, body, is_watch))
         }
         Err(refused) => refused.into_response(),
     }
@@ -72,9 +79,12 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool) {
     let mut messages = if is_watch { Vec::new() } else { vec![piece(Bytes::new(), in_base64)] };
     loop {
         for message in messages.drain(..) {
-            if socket.send(message).await.is_err() {
+            if socket.feed(message).await.is_err() {
                 return;
             }
+        }
+        if socket.flush().await.is_err() {
+            return;
         }
         let next = tokio::select! {
             next = body.next() => next,
