@@ -6,6 +6,7 @@ mod dist;
 mod layers;
 mod modules;
 mod release;
+mod test;
 mod tidy;
 mod ui;
 
@@ -14,8 +15,6 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
-
-use compiler::Compiler;
 
 #[derive(Parser)]
 #[command(about = "Chores of the Coracle repository")]
@@ -32,6 +31,13 @@ enum Task {
         #[arg(long)]
         no_tests: bool,
     },
+    /// Runs tests as the gate does: the program optimised, the tests themselves not.
+    #[command(disable_help_flag = true)]
+    Test {
+        /// Those of `cargo test`, such as `--test e2e NAME`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Mends what can be mended by a program: formatting and machine-applicable lints.
     Fix,
     /// Builds the web console with npm; the next build of the program embeds it.
@@ -47,9 +53,13 @@ enum Task {
 }
 
 fn main() -> Result<()> {
+    test::compile_if_wrapper()?;
     let root = root()?;
     match Cli::parse().task {
         Task::Verify { no_tests } => verify(&root, no_tests),
+        Task::Test { arguments } => {
+            test::cargo_test(&root, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
+        }
         Task::Fix => fix(&root),
         Task::Ui => ui::build(&root),
         Task::Dist => ui::build(&root).and_then(|()| dist::build(&root)),
@@ -76,7 +86,7 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     }
     cargo(root, &["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     if !no_tests {
-        test(root)?;
+        test::cargo_test(root, &["--no-fail-fast"])?;
     }
     if installed("cargo-deny") {
         cargo(root, &["deny", "check"])?;
@@ -85,18 +95,6 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     }
     println!("verify: all good");
     Ok(())
-}
-
-/// Runs all tests. A program that `CORACLE_TEST_RUNNER` names starts every test program, as CI
-/// does to run them as an ordinary user.
-fn test(root: &Path) -> Result<()> {
-    let arguments = ["test", "--release", "--workspace", "--no-fail-fast"];
-    let Some(runner) = std::env::var_os("CORACLE_TEST_RUNNER") else {
-        return cargo(root, &arguments);
-    };
-    let host = Compiler::ask()?.host;
-    let variable = format!("CARGO_TARGET_{}_RUNNER", host.to_ascii_uppercase().replace('-', "_"));
-    run(cargo_command(root, &arguments).env(variable, runner), &arguments)
 }
 
 fn fix(root: &Path) -> Result<()> {
