@@ -19,7 +19,7 @@ export default defineConfig({
   build: {
     target: ["chrome123", "firefox128", "safari17.5"],
     // The Content-Security-Policy allows no data: URLs for fonts.
-    assetsInlineLimit: 0,
+    assetsInlineLimit: (file) => file.endsWith(".svg"),
     license: { fileName: LICENSES },
     modulePreload: { polyfill: false },
     // Importing one component must not load the others.

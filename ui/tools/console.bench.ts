@@ -7,75 +7,96 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { type Browser, type Page, test } from "@playwright/test";
 import { Cluster } from "../tests/cluster";
 import { web } from "../tests/manifests";
+import { PlainBrowser } from "./plain-browser";
 
 const PODS = Number(process.env.PODS ?? 5000);
 const CHANGES_PER_SECOND = 100;
 const PODS_PER_DEPLOYMENT = 50;
 const MEASURED_MS = 10_000;
+/** Until the browser has finished making a tab, or the last page of a list has arrived. */
+const SETTLE_MS = { tab: 1000, list: 3000 };
 const VIEWS = [
   { route: "/", rows: "main table tbody a" },
   { route: "/r/pods", rows: ".resource-table tbody a" },
 ];
 
-test("opening", async ({ browser }) => {
-  const cluster = await Cluster.start();
+test("opening", async () => {
+  const [cluster, browser] = [await Cluster.start(), new PlainBrowser()];
   await cluster.apply(web("hello"));
   for (const view of VIEWS) {
     const times = { cold: [] as number[], cached: [] as number[] };
     for (let round = 0; round < 7; round += 1) {
-      const page = await newPage(browser, cluster, view.rows);
-      times.cold.push(await openMs(page, cluster, view.route));
-      times.cached.push(await openMs(page, cluster, view.route));
-      await page.close();
+      const tab = await browser.newTab(signedIn(cluster, view.rows));
+      for (const series of [times.cold, times.cached]) {
+        await sleep(SETTLE_MS.tab);
+        series.push(await tab.open(`${cluster.origin}/ui${view.route}`, "usable"));
+      }
+      await tab.close();
     }
     console.log(
       `${view.route}: usable after ${percentile(times.cold, 0.5).toFixed(0)} ms, with files cached ${percentile(times.cached, 0.5).toFixed(0)} ms`,
     );
   }
+  await browser.close();
   await cluster.stop();
 });
 
-test("under load", async ({ browser }) => {
+test("the browser under load", async ({ browser }) => {
+  await underLoad(async (cluster) => {
+    for (const view of VIEWS) {
+      const page = await open(browser, cluster, view);
+      console.log(`${view.route}: first rows after ${(await page.evaluate<number>("usable")).toFixed(0)} ms`);
+      console.log(`  at rest: ${await frames(page, false)}`);
+      console.log(`  scrolling: ${await frames(page, true)}`);
+      console.log(`  ${await memory(browser, page)}`);
+      await page.close();
+    }
+  });
+});
+
+// The changes themselves cost the server ten times as much, and that drifts; so the two states take turns.
+test("the server under load", async ({ browser }) => {
+  await underLoad(async (cluster) => {
+    for (const view of VIEWS) {
+      const more = [];
+      for (let round = 0; round < 5; round += 1) {
+        const page = await open(browser, cluster, view);
+        const watched = await serverLoad(cluster);
+        await page.close();
+        more.push(watched - (await serverLoad(cluster)));
+      }
+      const all = more.map((percent) => percent.toFixed(1)).join(", ");
+      console.log(`${view.route}: the server takes ${percentile(more, 0.5).toFixed(1)} % of a core more (${all})`);
+    }
+  });
+});
+
+async function underLoad(measure: (cluster: Cluster) => Promise<void>): Promise<void> {
   const cluster = await Cluster.start(["--fake-nodes", String(Math.ceil(PODS / 100))]);
   const names = await createPods(cluster);
   const stopChanging = keepChanging(cluster, names);
-  const idle = await serverLoad(cluster, () => sleep(MEASURED_MS));
-  console.log(`${names.length} pods; the server without a console: ${idle.toFixed(1)} % of a core`);
-  for (const view of VIEWS) {
-    const page = await newPage(browser, cluster, view.rows);
-    console.log(`${view.route}: first rows after ${(await openMs(page, cluster, view.route)).toFixed(0)} ms`);
-    // Until the last page of the list has arrived.
-    await sleep(5000);
-    const load = await serverLoad(cluster, async () => console.log(`  at rest: ${await frames(page, false)}`));
-    console.log(`  scrolling: ${await frames(page, true)}`);
-    console.log(`  ${await memory(browser, page)}; the server: ${(load - idle).toFixed(1)} % of a core more`);
-    await page.close();
-  }
-  console.log(`${(await stopChanging()).toFixed(0)} changes a second`);
+  await measure(cluster);
+  console.log(`${names.length} pods, ${(await stopChanging()).toFixed(0)} changes a second`);
   await cluster.stop();
-});
-
-/** A signed-in page that notes when the first of `rows` has been painted. */
-async function newPage(browser: Browser, cluster: Cluster, rows: string): Promise<Page> {
-  const page = await browser.newPage();
-  await page.addInitScript(
-    ([token = "", selector = ""]) => {
-      sessionStorage.setItem("coracle.token", token);
-      const usable = new Promise((resolve) => {
-        const look = () =>
-          document.querySelector(selector) ? setTimeout(() => resolve(performance.now())) : requestAnimationFrame(look);
-        look();
-      });
-      Object.assign(window, { usable });
-    },
-    [cluster.tokens.admin, rows],
-  );
-  return page;
 }
 
-async function openMs(page: Page, cluster: Cluster, route: string): Promise<number> {
-  await page.goto(`${cluster.origin}/ui${route}`, { waitUntil: "commit" });
-  return page.evaluate<number>("usable");
+/** A script that signs in, and has `usable` resolve to the time at which the first of `rows` has been painted. */
+function signedIn(cluster: Cluster, rows: string): string {
+  return `sessionStorage.setItem("coracle.token", ${JSON.stringify(cluster.tokens.admin)});
+    window.usable = new Promise(function look(resolve) {
+      if (document.querySelector(${JSON.stringify(rows)})) setTimeout(() => resolve(performance.now()));
+      else requestAnimationFrame(() => look(resolve));
+    });`;
+}
+
+/** A page that shows all of a view. */
+async function open(browser: Browser, cluster: Cluster, view: { route: string; rows: string }): Promise<Page> {
+  const page = await browser.newPage();
+  await page.addInitScript(signedIn(cluster, view.rows));
+  await page.goto(`${cluster.origin}/ui${view.route}`, { waitUntil: "commit" });
+  await page.evaluate("usable");
+  await sleep(SETTLE_MS.list);
+  return page;
 }
 
 async function createPods(cluster: Cluster): Promise<string[]> {
@@ -162,15 +183,15 @@ async function memory(browser: Browser, page: Page): Promise<string> {
   return `heap ${(usedSize / 1e6).toFixed(0)} MB, tab ${((Math.max(...kilobytes) * 1024) / 1e6).toFixed(0)} MB`;
 }
 
-/** The percentage of a core that the cluster takes during `work`. */
-async function serverLoad(cluster: Cluster, work: () => Promise<unknown>): Promise<number> {
+/** The percentage of a core that the cluster takes from now on for a while. */
+async function serverLoad(cluster: Cluster): Promise<number> {
   // User and system time, in hundredths of a second (proc(5)).
   const ticks = () => {
     const fields = readFileSync(`/proc/${cluster.report.pid}/stat`, "utf8").replace(/.*\) /, "").split(" ");
     return Number(fields[11]) + Number(fields[12]);
   };
   const [before, start] = [ticks(), performance.now()];
-  await work();
+  await sleep(MEASURED_MS / 2);
   return ((ticks() - before) * 1000) / (performance.now() - start);
 }
 

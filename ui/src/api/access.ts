@@ -30,7 +30,7 @@ export function can(verb: string, resource: Resource, scope: Scope = {}): Promis
     };
     const path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     // Without an answer the action is offered, and its own request tells.
-    answer = json<{ status: { allowed: boolean } }>(path, { method: "POST", body }).then(
+    answer = json<{ status: { allowed: boolean } }>(path, { method: "POST", body, isMinor: true }).then(
       (review) => review.status.allowed,
       () => true,
     );

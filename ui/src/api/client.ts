@@ -1,5 +1,6 @@
 /** Requests to the API server with the user's bearer token. No other module calls `fetch`; no cookie is ever sent. */
 import { token } from "../session/token";
+import { later } from "./priority";
 import type { StatusCause } from "./types";
 
 /** A refusal by the server, or with code 0 no answer at all. */
@@ -28,6 +29,8 @@ export interface RequestOptions {
   foreign?: boolean;
   /** In place of the session's token; empty for none. */
   bearer?: string;
+  /** No row of a view depends on it, so it waits for the lists that are under way. */
+  isMinor?: boolean;
 }
 
 /** The name under which the console's writes appear in `managedFields`. */
@@ -44,6 +47,7 @@ const PATCH_TYPES = {
 export async function request(path: string, options: RequestOptions = {}): Promise<Response> {
   const { method, query, body, signal, foreign } = options;
   const bearer = options.bearer ?? token.get();
+  if (options.isMinor) await later();
   const isJson = body !== undefined && !(body instanceof Blob);
   const headers = {
     ...(bearer && { Authorization: `Bearer ${bearer}` }),

@@ -44,7 +44,9 @@ export async function refreshDiscovery(): Promise<DiscoveredResource[]> {
   const headers = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
   const before = discovery.get();
   try {
-    const lists = await Promise.all(["/api", "/apis"].map((path) => json<{ items: ApiGroup[] }>(path, { headers })));
+    const lists = await Promise.all(
+      ["/api", "/apis"].map((path) => json<{ items: ApiGroup[] }>(path, { headers, isMinor: true })),
+    );
     const resources = lists.flatMap((list) => list.items).flatMap(groupResources);
     if (before.error || JSON.stringify(resources) !== JSON.stringify(before.resources)) {
       discovery.set({ resources, loading: false });

@@ -5,6 +5,7 @@ import { type StreamOptions, streamLines } from "./socket";
 import { disconnected, Watch } from "./watch";
 
 vi.mock("./socket");
+vi.stubGlobal("requestAnimationFrame", (callback: () => void) => setTimeout(callback, 16));
 vi.mock("./client", async (original) => ({ ...(await original<object>()), json: vi.fn() }));
 
 const object = (name: string, resourceVersion = "1") => ({ metadata: { name, resourceVersion } });

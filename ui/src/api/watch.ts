@@ -4,6 +4,8 @@
  */
 import { Store } from "../store";
 import { ApiError, json, type Query, toApiError } from "./client";
+import { first } from "./priority";
+import { share } from "./share";
 import { streamLines } from "./socket";
 import type { Column, KubeObject } from "./types";
 
@@ -92,7 +94,7 @@ export class Watch {
     let retryMs = RETRY_MS_MIN;
     while (!this.abort.signal.aborted) {
       try {
-        if (!this.resourceVersion) await this.list();
+        if (!this.resourceVersion) await first(this.list());
         if (this.spec.listOnly) return;
         await pause(CONNECT_DELAY_MS);
         if (!this.abort.signal.aborted) await this.watch();
@@ -115,10 +117,14 @@ export class Watch {
     const { path, form, labelSelector, fieldSelector } = this.spec;
     const listed = new Map<string, KubeObject>();
     let page: Payload | undefined;
+    let previous: KubeObject | undefined;
     do {
       const query: Query = { labelSelector, fieldSelector, limit: PAGE_ITEMS, continue: page?.metadata.continue };
       page = await json<Payload>(path, { query, headers: { Accept: FORMS[form].accept }, signal: this.abort.signal });
-      for (const object of this.decode(page, page.items ?? [])) listed.set(key(object), object);
+      for (const object of this.decode(page, page.items ?? [])) {
+        previous = share(object, previous);
+        listed.set(key(object), previous);
+      }
       // A later list replaces what is shown only when it is complete.
       if (this.loading && page.metadata.continue) {
         this.objects = listed;
@@ -150,7 +156,7 @@ export class Watch {
     if (type === "BOOKMARK") return;
     for (const changed of this.decode(object, [object])) {
       if (type === "DELETED") this.objects.delete(key(changed));
-      else this.objects.set(key(changed), changed);
+      else this.objects.set(key(changed), share(changed, this.objects.get(key(changed))));
     }
     this.publishSoon();
   }

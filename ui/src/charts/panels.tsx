@@ -86,7 +86,9 @@ const RANGES = [
 /** Chooses how far back all charts go. Without Prometheus there is nothing to choose. */
 export function RangeSelect() {
   const seconds = useStore(range);
-  const config = useAsync("config", (signal) => json<{ prometheus: boolean }>("/ui/api/config", { signal }));
+  const config = useAsync("config", (signal) =>
+    json<{ prometheus: boolean }>("/ui/api/config", { signal, isMinor: true }),
+  );
   if (!config.value?.prometheus) return null;
   return (
     <Select label="Time shown" value={String(seconds)} options={RANGES} onChange={(id) => range.set(Number(id))} />

@@ -61,7 +61,11 @@ export function signOut(): void {
 export async function userName(): Promise<string> {
   const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
   const path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-  const review = await json<{ status: { userInfo: { username: string } } }>(path, { method: "POST", body });
+  const review = await json<{ status: { userInfo: { username: string } } }>(path, {
+    method: "POST",
+    body,
+    isMinor: true,
+  });
   return review.status.userInfo.username;
 }
 

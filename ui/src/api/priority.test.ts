@@ -1,0 +1,20 @@
+import { afterEach, expect, test, vi } from "vitest";
+import { first, later } from "./priority";
+
+vi.stubGlobal("requestAnimationFrame", (callback: () => void) => setTimeout(callback, 16));
+afterEach(() => vi.useRealTimers());
+
+async function waitedMs(listMs: number): Promise<number> {
+  vi.useFakeTimers();
+  void first(new Promise((resolve) => setTimeout(resolve, listMs)));
+  const began = Date.now();
+  const waited = later().then(() => Date.now() - began);
+  await vi.runAllTimersAsync();
+  return waited;
+}
+
+test("a minor request follows the painting of a list, but does not wait for a long one", async () => {
+  expect(await waitedMs(100)).toBeGreaterThan(116);
+  expect(await waitedMs(100)).toBeLessThan(150);
+  expect(await waitedMs(60_000)).toBe(400);
+});

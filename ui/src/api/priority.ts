@@ -1,0 +1,27 @@
+/** What a view shows comes first: other requests wait until the lists that are under way have been painted. */
+
+/** How long they wait at most. Lists may be long, and a hidden tab paints nothing. */
+const WAIT_MS_MAX = 400;
+
+let lists: Promise<unknown> | undefined;
+
+/** Has other requests wait for this one. */
+export function first<T>(list: Promise<T>): Promise<T> {
+  const all = Promise.allSettled([lists, list]).then(async () => {
+    if (lists !== all) return;
+    // One frame for the rendering that the list sets off, and one to paint it.
+    await frame().then(frame);
+    if (lists === all) lists = undefined;
+  });
+  lists = all;
+  return list;
+}
+
+/** Resolves when it is the turn of a request that no row depends on. */
+export function later(): Promise<unknown> {
+  return Promise.race([lists, new Promise((resolve) => setTimeout(resolve, WAIT_MS_MAX))]);
+}
+
+function frame(): Promise<unknown> {
+  return new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
+}
