@@ -37,10 +37,8 @@ impl std::str::FromStr for Version {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let numbers =
-            text.split(['-', '+']).next().unwrap_or_default().split('.').map(|part| part.parse().ok());
-        let numbers = numbers.collect::<Option<Vec<u64>>>().and_then(|all| all.try_into().ok());
-        numbers.map(Self).with_context(|| format!("{text:?} is no version"))
+        let version = parse_semver(text)?;
+        Ok(Self([version.major, version.minor, version.patch]))
     }
 }
 
@@ -62,10 +60,8 @@ impl Version {
 /// Refuses an older release, which may have holes that are known, and one that skips a minor version.
 pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
     let (from, to): (Version, Version) = (running.parse()?, wanted.parse()?);
-    // Pre-releases are not ordered among themselves, so none follows anything of its own numbers.
-    let is_prerelease = wanted.split('+').next().is_some_and(|version| version.contains('-'));
     ensure!(
-        to > from || (to == from && (!is_prerelease || wanted == running)),
+        parse_semver(wanted)?.cmp_precedence(&parse_semver(running)?).is_ge(),
         "{wanted} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
     );
     ensure!(
@@ -73,6 +69,10 @@ pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
         "{wanted} is more than one minor version ahead of {running}, which runs"
     );
     Ok(())
+}
+
+fn parse_semver(text: &str) -> Result<semver::Version> {
+    text.parse().with_context(|| format!("{text:?} is no version"))
 }
 
 /// The tarballs of a `SHA256SUMS`, whoever has written it.
@@ -181,6 +181,8 @@ mod tests {
             ("0.1.3", "0.2.0-rc.1", true),
             ("0.2.0", "0.2.0-rc.1", false),
             ("0.2.0-rc.1", "0.2.0", true),
+            ("0.2.0-rc.9", "0.2.0-rc.10", true),
+            ("0.2.0-rc.2", "0.2.0-rc.1", false),
             ("0.9.0", "1.0.2", true),
             ("0.1.0", "0.3.0", false),
             ("0.9.0", "1.1.0", false),
