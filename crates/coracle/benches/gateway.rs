@@ -119,6 +119,9 @@ fn proxying(nginx: &Nginx) -> Figures {
     let idle: Vec<TcpStream> = (0..count).map(|_| ask("a").unwrap().1).collect();
     std::thread::sleep(Duration::from_secs(4));
     figures.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
+    drop(idle);
+    // A program that is killed writes no counts for `cargo xtask dist`.
+    cluster.up.stop();
     figures
 }
 

@@ -13,6 +13,8 @@ use crate::{cargo_command, run};
 
 /// The load: pods from create to Ready, and each kind of request.
 const BENCHMARKS: [&str; 2] = ["cluster", "api"];
+/// Requests through the gateway, and the programs that this load needs.
+const GATEWAY_BENCHMARK: (&str, [&str; 5]) = ("gateway", ["nginx", "wrk", "ip", "openssl", "unshare"]);
 /// And modules to compile, of `wasm-samples/prebuilt`: code that the load never runs is optimised for size.
 const MODULES: [&str; 2] = ["toolbox", "coreutils"];
 /// The oldest C library that a portable program runs with: CentOS 7's, and that of Python's manylinux2014.
@@ -65,7 +67,12 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     remove_dir(&counts)?;
 
     let program = compile(root, "build", &compiler.host, &flag("-Cprofile-generate=", &counts))?;
-    for benchmark in BENCHMARKS {
+    let (gateway, tools) = GATEWAY_BENCHMARK;
+    let has_tools = tools.into_iter().all(crate::installed);
+    if !has_tools {
+        println!("the gateway will be optimised for size, not speed: its load needs {}", tools.join(", "));
+    }
+    for benchmark in BENCHMARKS.into_iter().chain(has_tools.then_some(gateway)) {
         let arguments = ["bench", "-p", "coracle", "--bench", benchmark];
         let mut command = cargo_command(root, &arguments);
         run(command.env("CORACLE_BENCH_PROGRAM", &program).env("CORACLE_BENCH_RUNS", "1"), &arguments)?;
