@@ -52,6 +52,7 @@ jobs:
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target "$TARGET"
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
+          cargo xtask ui
           build=build
           if [ "$RUNNER_OS" = Linux ]; then
             python3 -m venv "$RUNNER_TEMP/zig"
@@ -90,6 +91,8 @@ jobs:
           mkdir -p target/share/completions target/share/man
           for shell in bash zsh fish; do "$coracle" completion $shell > target/share/completions/coracle.$shell; done
           "$coracle" man target/share/man
+          cargo xtask ui
+          cp ui/dist/licenses.txt target/share/console-licenses.txt
           version=$("$coracle" version | cut -d' ' -f2)
           if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
             echo "the tag is $GITHUB_REF_NAME, but the program is $version"
