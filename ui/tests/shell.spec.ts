@@ -28,6 +28,16 @@ test("a code signs in once, and signing out ends its token", async ({ page, clus
   await expect(page.getByText("Signed in as admin")).toBeVisible();
 });
 
+test("a new tab shares the session until one of the two signs out", async ({ page, context, cluster, open }) => {
+  await open("/");
+  await expect(page.getByText("Signed in as admin")).toBeVisible();
+  const other = await context.newPage();
+  await other.goto(`${cluster.origin}/ui/r/nodes`);
+  await expect(other.getByText("Signed in as admin")).toBeVisible();
+  await other.getByRole("button", { name: "Sign out" }).click();
+  await expect(page.getByLabel("Token")).toBeVisible();
+});
+
 // The server's half, the exchange with a real issuer, has its own test.
 test("OpenID Connect checks the state and proves the challenge", async ({ page, cluster }) => {
   let challenge = "";

@@ -29,7 +29,7 @@ export function TrafficCharts({ history, series }: Props) {
         title="Errors (5xx)"
         unit={RATE}
         history={history}
-        curves={[{ colour: "bad", values: errors }]}
+        curves={[{ colour: errors.some(Boolean) ? "bad" : "muted", values: errors }]}
         note={share}
       />
       <Chart

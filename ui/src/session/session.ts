@@ -5,6 +5,7 @@ import { apiPath, NAMESPACES, PODS } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { Store } from "../store";
 import { namespace } from "./namespace";
+import { askOtherTabs, endInOtherTabs } from "./tabs";
 import { token } from "./token";
 
 /** Whether a sign-in is under way, and why the last one failed. */
@@ -15,7 +16,7 @@ const FLOW_KEY = "coracle.oidc";
 /** How many namespaces are tried for a user who may not see all. */
 const CANDIDATES_MAX = 30;
 
-/** Finishes the sign-in that the address carries, if any. Its secret leaves the address and the history at once. */
+/** Finishes the sign-in that the address carries, whose secret leaves the history at once; else asks other tabs. */
 export function signInFromAddress(): void {
   const code = new URLSearchParams(location.hash.slice(1)).get("code");
   if (code) {
@@ -25,6 +26,8 @@ export function signInFromAddress(): void {
     const answer = new URLSearchParams(location.search);
     history.replaceState(null, "", "/ui/");
     void signIn(() => finishOidc(answer), "The server does not accept what the identity provider issued.");
+  } else {
+    askOtherTabs();
   }
 }
 
@@ -53,6 +56,7 @@ export async function startOidc(): Promise<void> {
 export function signOut(): void {
   // The token is forgotten even if the server cannot be told.
   request("/ui/api/session", { method: "DELETE" }).catch(() => {});
+  endInOtherTabs();
   namespace.set("");
   token.set("");
 }

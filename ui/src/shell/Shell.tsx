@@ -67,7 +67,10 @@ function Banners({ onChooseNamespace }: { onChooseNamespace: () => void }) {
   return (
     <div className="banners">
       {useStore(disconnected) > 0 && (
-        <Notice tone="warn">The connection to the cluster is lost, so what you see may be old. Trying again…</Notice>
+        <Notice tone="warn">
+          The connection to the cluster is lost, so what you see may be old. If <code>coracle ui</code> forwarded it,
+          that must still run. Trying again…
+        </Notice>
       )}
       {isDenied && (
         <Notice tone="info">

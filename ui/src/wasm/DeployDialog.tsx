@@ -11,7 +11,7 @@ import { Capabilities } from "./Capabilities";
 import { justDeployed } from "./DropTarget";
 import { deploy, inspect } from "./deploy";
 import { MANAGED_BY, mistakesOf, nameOf, type Settings } from "./manifest";
-import { describeModule } from "./module";
+import { canServe, describeModule } from "./module";
 
 const ISSUERS = [
   { id: "", label: "None: HTTPS is self-signed" },
@@ -59,6 +59,12 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
               )}
             </section>
           </div>
+          {module && !canServe(module) && (
+            <Notice tone="warn" title="This module cannot answer requests.">
+              It handles no HTTP and opens no socket. A program that does its work and ends belongs in a Job:{" "}
+              <code>coracle image push</code> it, then <code>kubectl create job</code>.
+            </Notice>
+          )}
           {isValid && !action.pending && <Replacement settings={settings} />}
           <ErrorNotice error={action.error} action={`deploy in ${settings.namespace}`} />
           <div className="dialog-actions">

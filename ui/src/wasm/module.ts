@@ -90,7 +90,7 @@ const CAPABILITIES = [
   {
     id: "basics",
     title: "Streams",
-    allows: "Write its log, use what it is handed, and end",
+    allows: "Read its input, write its log, and exit",
     pattern: `wasi:(cli|io)/|wasi:http/types|coracle:lifecycle/|${P1}`,
   },
 ] as const;
@@ -117,6 +117,13 @@ export function capabilitiesOf(imports: readonly string[]): { capabilities: Capa
 /** Whether the runtime serves HTTP for it, with instances that come and go. */
 export function isHttpHandler(module: Module): boolean {
   return module.exports.some((name) => name.startsWith("wasi:http/incoming-handler"));
+}
+
+/** Whether anything can reach it: by the runtime's HTTP server, or by sockets of its own or of a program that it starts. */
+export function canServe(module: Module): boolean {
+  const ways = ["sockets", "accept", "processes"];
+  const { capabilities } = capabilitiesOf(module.imports);
+  return isHttpHandler(module) || capabilities.some(({ id, imports }) => ways.includes(id) && imports.length > 0);
 }
 
 /** What kind of module it is, in a line. */

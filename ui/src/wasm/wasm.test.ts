@@ -1,7 +1,7 @@
 /** Capabilities by imports, and the form that deploys a module. */
 import { expect, test } from "vitest";
 import { mistakesOf, nameOf, type Settings } from "./manifest";
-import { capabilitiesOf, mergeContainers, type RunningContainer } from "./module";
+import { canServe, capabilitiesOf, type Module, mergeContainers, type RunningContainer } from "./module";
 
 test.each([
   ["wasi:http/types@0.2.3", "basics"],
@@ -70,4 +70,13 @@ test.each([
 ])("the mistake in %j", (change) => {
   const mistakes = Object.entries(mistakesOf({ ...GOOD, ...change })).filter(([, message]) => message);
   expect(mistakes.map(([field]) => field)).toEqual(Object.keys(change));
+});
+
+test.each([
+  [[], ["wasi:http/incoming-handler@0.2.0"], true],
+  [["wasi_snapshot_preview1.sock_accept"], ["_start"], true],
+  [["wasi:sockets/tcp@0.2.0"], ["wasi:cli/run@0.2.0"], true],
+  [["wasi:http/outgoing-handler@0.2.0", "wasi:cli/stdout@0.2.0"], ["wasi:cli/run@0.2.0"], false],
+])("with the imports %j and the exports %j, that it can serve is %j", (imports, exports, expected) => {
+  expect(canServe({ imports, exports } as unknown as Module)).toBe(expected);
 });
