@@ -1,11 +1,12 @@
 //! `coracle agent`, `coracle kubelet` and the kubeconfigs that they run with.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use coracle_client::{ApiServers, Informers};
 use coracle_pki::{Credential, Pki, tls};
-use coracle_uplink::Port;
+use coracle_uplink::{Port, Uplink};
 use k8s_openapi::api::core::v1::Node;
 use kube::config::Kubeconfig;
 use serde_json::Value;
@@ -23,6 +24,9 @@ use crate::renewals::Renewals;
 use crate::server::{agent as user_agent, kubeconfig_text};
 use crate::tasks::stop_deadline;
 use crate::upgrade::{Launch, follow_as_node};
+
+/// A shorter time without an uplink is an agent's start, or a change of masters.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
@@ -93,6 +97,9 @@ async fn run(
     let ports =
         if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
     let uplink = reach.dial(&node_name, &membership.servers, &tls, ports, &stop);
+    if let Some(uplink) = &uplink {
+        tokio::spawn(stop.clone().run_until_cancelled_owned(tell_returns(uplink.clone())));
+    }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::through);
     let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
     if compiles_on_master {
@@ -142,6 +149,19 @@ async fn run(
     agent.stop(stop_deadline() + grace).await;
     stop.cancel();
     ended
+}
+
+/// An outage leaves warnings in the log; this says that they are over.
+async fn tell_returns(uplink: Uplink) {
+    loop {
+        uplink.until_connected(false).await;
+        let lost = Instant::now();
+        uplink.until_connected(true).await;
+        if lost.elapsed() > OUTAGE_MIN {
+            let seconds = lost.elapsed().as_secs();
+            tracing::warn!(master = uplink.master(), seconds, "the uplink is back");
+        }
+    }
 }
 
 /// A client of the node's proxy, which reads of all nodes, as a node itself may not.
