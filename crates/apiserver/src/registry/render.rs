@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_machinery::protobuf;
-use coracle_machinery::table;
+use coracle_machinery::{managed, protobuf, table};
+use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -138,10 +138,43 @@ pub(super) fn shaped(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Res
     match shape {
         Shape::Object => return row.served_json(body),
         Shape::Metadata { version } => return Ok(partial_json(&body, version)?.into()),
+        Shape::Table { version, include: Include::Metadata } if !row.is_custom() => {
+            return table_json(row, &body, version, columns);
+        }
         Shape::Table { .. } => {}
     }
     let out = shaped_value(row, &body, shape, columns)?;
     Ok(serde_json::to_vec(&out).map_err(Status::internal)?.into())
+}
+
+/// The Table of one object with its metadata, as `kubectl get --watch` and the console get it at each change. The
+/// metadata are half of most objects, so they are passed on as the text that they are.
+fn table_json(row: &Row, body: &[u8], version: MetaVersion, columns: bool) -> Result<Bytes, Status> {
+    #[derive(Serialize)]
+    struct Table<'a> {
+        #[serde(flatten)]
+        head: Value,
+        rows: [TableRow<'a>; 1],
+    }
+    #[derive(Serialize)]
+    struct TableRow<'a> {
+        cells: Value,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        conditions: Option<Value>,
+        object: &'a RawValue,
+    }
+    let value = managed::read(body).map_err(Status::internal)?;
+    let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&value)});
+    let mut head = table_of(row, &[value], version, Include::None, meta, columns)?;
+    let mut rows = head.as_object_mut().and_then(|head| head.remove("rows")).unwrap_or_default();
+    let mut take = |pointer| rows.pointer_mut(pointer).map(Value::take);
+    let partial = partial_json(body, version)?;
+    let only = TableRow {
+        cells: take("/0/cells").unwrap_or_default(),
+        conditions: take("/0/conditions"),
+        object: serde_json::from_slice(&partial).map_err(Status::internal)?,
+    };
+    Ok(serde_json::to_vec(&Table { head, rows: [only] }).map_err(Status::internal)?.into())
 }
 
 /// As [`shaped`], not written down yet.

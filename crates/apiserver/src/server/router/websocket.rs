@@ -2,6 +2,8 @@
 //! comes. A log comes in binary messages, or as base64 for those who ask for [`BASE64`]; a watch in one
 //! text message for each event.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::extract::FromRequestParts as _;
 use axum::extract::ws::{Message, Utf8Bytes, WebSocket, WebSocketUpgrade};
@@ -13,6 +15,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::request::Parts;
 use http::{Response, StatusCode};
+use tokio::time::Instant;
 
 use crate::request::{RequestInfo, Verb};
 
@@ -23,6 +26,11 @@ const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 /// Bytes of a message from a client, which has nothing to say; a longer one ends the connection. The buffer for them is
 /// cleared at each look at the socket, which is after each event.
 const MESSAGE_BYTES_MAX: usize = 4096;
+/// How long a watch with the parameter `as` rests after it has sent. Its events are rendered for one client each, which
+/// costs less for many at once, and a person sees no more than this.
+const SHAPED_PAUSE: Duration = Duration::from_millis(200);
+/// It does not rest after so many bytes, since more are probably waiting.
+const BACKLOG_BYTES: usize = 60 * 1024;
 
 /// A browser cannot set the headers of a WebSocket. This makes them of what it sends in their place: `Authorization`
 /// of a subprotocol, which no node or pod sees then, and for a watch `Accept` of the parameter `as`.
@@ -60,23 +68,25 @@ pub(super) async fn carry(parts: &Parts, info: &RequestInfo, answer: Response<Bo
     match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {
         Ok(upgrade) => {
             let body = answer.into_body();
+            let pause = info.query.non_empty("as").filter(|_| is_watch).map(|_| SHAPED_PAUSE);
             let upgrade = upgrade.read_buffer_size(MESSAGE_BYTES_MAX).max_message_size(MESSAGE_BYTES_MAX);
             upgrade
                 .max_frame_size(MESSAGE_BYTES_MAX)
                 .protocols([BINARY, BASE64])
-                .on_upgrade(move |socket| send(socket, body, is_watch))
+                .on_upgrade(move |socket| send(socket, body, is_watch, pause))
         }
         Err(refused) => refused.into_response(),
     }
 }
 
-/// Sends the answer until it ends or the client goes.
-async fn send(mut socket: WebSocket, body: Body, is_watch: bool) {
+/// Sends the answer until it ends or the client goes, with `pause` after all that was there.
+async fn send(mut socket: WebSocket, body: Body, is_watch: bool, pause: Option<Duration>) {
     let in_base64 = socket.protocol().is_some_and(|chosen| chosen == BASE64);
     let mut body = body.into_data_stream();
     let mut rest = BytesMut::new();
     // An empty message tells that the log has been opened, however long it says nothing.
     let mut messages = if is_watch { Vec::new() } else { vec![piece(Bytes::new(), in_base64)] };
+    let mut resumes = Instant::now();
     loop {
         for message in messages.drain(..) {
             if socket.feed(message).await.is_err() {
@@ -87,13 +97,16 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool) {
             return;
         }
         let next = tokio::select! {
-            next = body.next() => next,
+            next = async { rest_until(resumes).await; body.next().await } => next,
             said = socket.recv() => match said {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,
             },
         };
         let Some(Ok(bytes)) = next else { break };
+        if let Some(pause) = pause.filter(|_| bytes.len() < BACKLOG_BYTES) {
+            resumes = Instant::now() + pause;
+        }
         if is_watch {
             rest.extend_from_slice(&bytes);
             messages.extend(events(&mut rest));
@@ -103,6 +116,13 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool) {
     }
     // Who has gone already need not be told.
     let _ = socket.send(Message::Close(None)).await;
+}
+
+/// A timer would round a time that has passed up to its next tick.
+async fn rest_until(time: Instant) {
+    if time > Instant::now() {
+        tokio::time::sleep_until(time).await;
+    }
 }
 
 fn piece(bytes: Bytes, in_base64: bool) -> Message {
