@@ -84,8 +84,7 @@ pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf 
 pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) = of_kubeconfig(kubeconfig)
         .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
-    let dialer = coracle_uplink::Dialer::Tcp { silence_max: coracle_uplink::SILENCE_MAX };
-    puller.join(dialer, tls, move || vec![url.clone()]);
+    puller.join(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
     Ok(credentials)
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use coracle_cri::network::v1::{Node, SyncRequest};
 use coracle_network::{AttachSpec, Config, Fabric, PodNet, TunnelConfig};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
-use coracle_uplink::{BoxIo, Caller, Hub, Port, Uplink};
+use coracle_uplink::{BoxIo, Caller, Hub, Port, ReadAhead, Uplink};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -109,7 +109,7 @@ async fn master(pki: &Pki) -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             socket.set_nodelay(true).unwrap();
-            let socket = acceptor.accept(socket).await.unwrap();
+            let socket = acceptor.accept(ReadAhead::new(socket)).await.unwrap();
             let (name, _) = tls::peer_identity(&socket.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
             let caller = Caller::Node(name.trim_start_matches("system:node:").to_owned());
             tokio::spawn(hub.serve(socket, caller, drop));

@@ -14,7 +14,7 @@ use tower::{BoxError, Service};
 
 use crate::agent::Uplink;
 use crate::stream::BoxIo;
-use crate::tcp::connect;
+use crate::tcp::{SILENCE_MAX, connect};
 
 /// The connector of an HTTP client; TLS goes on top of it.
 #[derive(Clone, Debug)]
@@ -26,6 +26,12 @@ pub enum Dialer {
     },
     /// To the API server at the other end, whatever the URL says.
     Uplink(Uplink),
+}
+
+impl Default for Dialer {
+    fn default() -> Self {
+        Self::Tcp { silence_max: SILENCE_MAX }
+    }
 }
 
 impl Dialer {

@@ -38,6 +38,7 @@ mod dialer;
 mod directory;
 mod error;
 mod hub;
+mod read_ahead;
 mod stream;
 mod tcp;
 #[cfg(test)]
@@ -49,6 +50,7 @@ pub use dialer::{Dialed, Dialer};
 pub use directory::Directory;
 pub use error::Error;
 pub use hub::{Caller, Hub};
+pub use read_ahead::ReadAhead;
 pub use stream::{BoxIo, Io};
 pub use tcp::{API_SILENCE_MAX, SILENCE_MAX, connect};
 pub use wire::{ALPN, Port};

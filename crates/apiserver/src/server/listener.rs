@@ -21,7 +21,7 @@ use coracle_api::user::UserInfo;
 use coracle_gather::Gather;
 use coracle_pki::tls::not_after;
 use coracle_plan::node_access::node_of;
-use coracle_uplink::{BoxIo, Caller, Hub};
+use coracle_uplink::{BoxIo, Caller, Hub, ReadAhead};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -348,7 +348,7 @@ async fn handshake(shared: &Shared, stream: TcpStream, address: SocketAddr) -> i
             });
         }
     }
-    accept_tls(shared, Box::new(stream), address).await
+    accept_tls(shared, Box::new(ReadAhead::new(stream)), address).await
 }
 
 async fn accept_tls(shared: &Shared, stream: BoxIo, address: SocketAddr) -> io::Result<Accepted> {

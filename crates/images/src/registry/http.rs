@@ -83,7 +83,7 @@ impl Http {
 
     /// With TLS settings of the caller's.
     pub(crate) fn over(config: rustls::ClientConfig) -> Self {
-        Self::dialling(Dialer::Tcp { silence_max: coracle_uplink::SILENCE_MAX }, config)
+        Self::dialling(Dialer::default(), config)
     }
 
     /// With TLS settings and connections of the caller's.

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use coracle_uplink::{BoxIo, Port, Uplink};
+use coracle_uplink::{BoxIo, Port, ReadAhead, Uplink};
 use parking_lot::Mutex;
-use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -48,8 +48,6 @@ const KEEPALIVE_PROBES: u32 = 5;
 /// for a quarter of an hour: requests to a node that has lost power must fail in time to be sent elsewhere.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
-/// Bytes that are read from a socket at once; rustls alone would take 4 KiB.
-const READ_BYTES: usize = 64 * 1024;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -230,5 +228,5 @@ fn tuned(stream: TcpStream) -> BoxIo {
     let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);
     #[cfg(target_os = "linux")]
     let _ = sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS_MAX);
-    Box::new(BufReader::with_capacity(READ_BYTES, stream))
+    Box::new(ReadAhead::new(stream))
 }

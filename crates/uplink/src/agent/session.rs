@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Listeners;
 use crate::error::Error;
+use crate::read_ahead::ReadAhead;
 use crate::stream::Stream;
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
@@ -26,9 +27,7 @@ const PATIENCE_MIN: Duration = Duration::from_millis(2500);
 /// ...or after so many round trips, where that is longer: a slow link that loses packets needs them.
 const PATIENCE_ROUND_TRIPS: u32 = 16;
 /// A connection on which nothing arrives for so long is given up, although there is no other.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes that are read from the socket at once; rustls alone would take 4 KiB.
-const READ_BYTES: usize = 32 * 1024;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a line of the control stream; a longer one is read as several.
 const LINE_BYTES_MAX: u64 = 256;
 
@@ -92,15 +91,12 @@ pub(super) struct Session {
 pub(super) async fn handshake(
     master: &str,
     tls: &TlsConnector,
-) -> Result<TlsStream<BufReader<TcpStream>>, Error> {
+) -> Result<TlsStream<ReadAhead<TcpStream>>, Error> {
     let offline = |why: &dyn std::fmt::Display| Error::Offline { why: format!("{master}: {why}") };
     let url: Uri = master.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
     let socket = connect(url, tcp::SILENCE_MAX).await.map_err(|error| offline(&error))?;
-    let socket = tls
-        .connect(name, BufReader::with_capacity(READ_BYTES, socket))
-        .await
-        .map_err(|error| offline(&error))?;
+    let socket = tls.connect(name, ReadAhead::new(socket)).await.map_err(|error| offline(&error))?;
     if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
         return Err(Error::Unsupported);
     }
@@ -111,7 +107,7 @@ impl Session {
     /// Makes a connection the uplink for these ports.
     pub(super) async fn begin(
         master: &str,
-        socket: TlsStream<BufReader<TcpStream>>,
+        socket: TlsStream<ReadAhead<TcpStream>>,
         ports: &[Port],
     ) -> Result<Self, Error> {
         // Between masters there are no ports, and the streams of many nodes, which must not wait for each other.
@@ -137,7 +133,7 @@ impl Session {
             opener,
             is_ready: head.get(wire::READY).is_none_or(|ready| ready != "false"),
             uplinks: uplinks.unwrap_or(0),
-            patience: (asked.elapsed() * PATIENCE_ROUND_TRIPS).clamp(PATIENCE_MIN, SILENCE_MAX / 6),
+            patience: (asked.elapsed() * PATIENCE_ROUND_TRIPS).clamp(PATIENCE_MIN, ANSWER_TIMEOUT / 6),
             control,
             _connection,
         })
@@ -170,7 +166,7 @@ impl Session {
                 let silence = async {
                     tokio::time::sleep(heartbeat + patience).await;
                     report(Health::Silent);
-                    tokio::time::sleep(SILENCE_MAX).await;
+                    tokio::time::sleep(ANSWER_TIMEOUT).await;
                 };
                 let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
                 tokio::select! {

@@ -37,7 +37,7 @@ const OFFERS_QUEUED_MAX: usize = 16;
 /// How long a node may take to open a stream that it is offered.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A connection without a heartbeat for so long is closed, and with it the relays that others wait on.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes that a relay copies at once in each direction: a few TLS records.
 const COPY_BYTES: usize = 64 * 1024;
 /// Bytes of the headers of a stream.
@@ -114,7 +114,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
     });
     let _closing = attachment.closed.clone().drop_guard();
     let silent = async {
-        while let Some(left) = SILENCE_MAX.checked_sub(attachment.silence()) {
+        while let Some(left) = HEARTBEAT_TIMEOUT.checked_sub(attachment.silence()) {
             tokio::time::sleep(left).await;
         }
     };
