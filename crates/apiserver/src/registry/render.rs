@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_api::status::Status;
-use coracle_machinery::{managed, protobuf, table};
+use coracle_machinery::{protobuf, table};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -139,7 +139,9 @@ pub(super) fn shaped(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Res
         Shape::Object => return row.served_json(body),
         Shape::Metadata { version } => return Ok(partial_json(&body, version)?.into()),
         Shape::Table { version, include: Include::Metadata } if !row.is_custom() => {
-            return table_json(row, &body, version, columns);
+            let objects = [table::read(&row.resource, &body).map_err(Status::internal)?];
+            let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&objects[0])});
+            return table_with_metadata(row, &objects, |_| &body, version, meta, columns);
         }
         Shape::Table { .. } => {}
     }
@@ -147,34 +149,44 @@ pub(super) fn shaped(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Res
     Ok(serde_json::to_vec(&out).map_err(Status::internal)?.into())
 }
 
-/// The Table of one object with its metadata, as `kubectl get --watch` and the console get it at each change. The
-/// metadata are half of most objects, so they are passed on as the text that they are.
-fn table_json(row: &Row, body: &[u8], version: MetaVersion, columns: bool) -> Result<Bytes, Status> {
+/// The Table that `kubectl get` and the console ask for, of a built-in kind. Metadata are half of most objects, so they
+/// are passed on as the text that they are: `stored` gives that of the object with an index.
+fn table_with_metadata<'a>(
+    row: &Row,
+    objects: &[Value],
+    stored: impl Fn(usize) -> &'a [u8],
+    version: MetaVersion,
+    metadata: Value,
+    columns: bool,
+) -> Result<Bytes, Status> {
     #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
     struct Table<'a> {
-        #[serde(flatten)]
-        head: Value,
-        rows: [TableRow<'a>; 1],
+        kind: &'static str,
+        api_version: &'static str,
+        metadata: Value,
+        column_definitions: Option<Vec<Value>>,
+        rows: Vec<TableRow<'a>>,
     }
     #[derive(Serialize)]
     struct TableRow<'a> {
-        cells: Value,
+        cells: Vec<Value>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        conditions: Option<Value>,
-        object: &'a RawValue,
+        conditions: Option<[Value; 1]>,
+        object: Partial<'a>,
     }
-    let value = managed::read(body).map_err(Status::internal)?;
-    let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&value)});
-    let mut head = table_of(row, &[value], version, Include::None, meta, columns)?;
-    let mut rows = head.as_object_mut().and_then(|head| head.remove("rows")).unwrap_or_default();
-    let mut take = |pointer| rows.pointer_mut(pointer).map(Value::take);
-    let partial = partial_json(body, version)?;
-    let only = TableRow {
-        cells: take("/0/cells").unwrap_or_default(),
-        conditions: take("/0/conditions"),
-        object: serde_json::from_slice(&partial).map_err(Status::internal)?,
+    let rows = table::rows(&row.resource, objects, crate::clock::now()).map(|row| {
+        let object = Partial::of(stored(row.index), version)?;
+        Ok(TableRow { cells: row.cells, conditions: row.condition.map(|only| [only]), object })
+    });
+    let table = Table {
+        kind: "Table",
+        api_version: version.api_version(),
+        metadata,
+        column_definitions: columns.then(|| table::columns(&row.resource)),
+        rows: rows.collect::<Result<_, Status>>()?,
     };
-    Ok(serde_json::to_vec(&Table { head, rows: [only] }).map_err(Status::internal)?.into())
+    Ok(serde_json::to_vec(&table).map_err(Status::internal)?.into())
 }
 
 /// As [`shaped`], not written down yet.
@@ -259,6 +271,12 @@ fn json_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta, shape: Shape) 
             out.push(b"]}");
             Ok(out)
         }
+        Shape::Table { version, include: Include::Metadata } if !row.is_custom() => {
+            let parsed = objects.iter().map(|object| table::read(&row.resource, object.json()));
+            let parsed: Vec<Value> = parsed.collect::<Result<_, _>>().map_err(Status::internal)?;
+            let stored = |index: usize| objects[index].json();
+            Ok(table_with_metadata(row, &parsed, stored, version, meta.json(), true)?.into())
+        }
         Shape::Table { version, include } => {
             let internal: Vec<Value> = row.decode_all(objects)?.into_iter().map(|object| object.0).collect();
             let table = table_of(row, &internal, version, include, meta.json(), true)?;
@@ -307,21 +325,32 @@ fn open_list(out: &mut Pieces, kind: &str, api_version: &str, meta: &ListMeta) {
     out.push(&head);
 }
 
-/// The metadata of an object of ours as JSON. They are all that is looked at: a garbage collector
-/// watches every kind so.
+/// A `PartialObjectMetadata` that borrows the text of a stored object. Only the metadata are looked at: a garbage
+/// collector watches every kind so.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Partial<'a> {
+    kind: &'static str,
+    api_version: &'static str,
+    metadata: &'a RawValue,
+}
+
+impl<'a> Partial<'a> {
+    fn of(object: &'a [u8], version: MetaVersion) -> Result<Self, Status> {
+        const METADATA: &[u8] = b"\"metadata\":";
+        // Only kind and apiVersion stand before it.
+        let at = object.windows(METADATA.len()).position(|window| window == METADATA);
+        let rest = at.and_then(|at| object.get(at + METADATA.len()..)).unwrap_or(b"{}");
+        let metadata = serde_json::Deserializer::from_slice(rest).into_iter::<&RawValue>().next();
+        let metadata = metadata.unwrap_or(Ok(RawValue::NULL)).map_err(Status::internal)?;
+        Ok(Self { kind: "PartialObjectMetadata", api_version: version.api_version(), metadata })
+    }
+}
+
 fn partial_json(object: &[u8], version: MetaVersion) -> Result<Vec<u8>, Status> {
-    const METADATA: &[u8] = b"\"metadata\":";
-    // Only kind and apiVersion stand before it.
-    let at = object.windows(METADATA.len()).position(|window| window == METADATA);
-    let rest = at.and_then(|at| object.get(at + METADATA.len()..)).unwrap_or(b"{}");
-    let metadata = serde_json::Deserializer::from_slice(rest).into_iter::<&RawValue>().next();
-    let metadata = metadata.unwrap_or(Ok(RawValue::NULL)).map_err(Status::internal)?;
-    let mut out = Vec::with_capacity(metadata.get().len() + 96);
-    out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":");
-    write_json(version.api_version(), &mut out);
-    out.extend_from_slice(b",\"metadata\":");
-    out.extend_from_slice(metadata.get().as_bytes());
-    out.push(b'}');
+    let partial = Partial::of(object, version)?;
+    let mut out = Vec::with_capacity(partial.metadata.get().len() + 96);
+    write_json(&partial, &mut out);
     Ok(out)
 }
 

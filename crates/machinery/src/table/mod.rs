@@ -8,7 +8,7 @@ use coracle_api::Resource;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::partial;
+use crate::{managed, partial};
 
 mod age;
 mod autoscaler;
@@ -18,6 +18,7 @@ mod custom;
 mod drivers;
 mod network;
 mod pod;
+mod projection;
 mod requests;
 mod workload;
 
@@ -38,45 +39,68 @@ pub enum Include {
 /// The cells of one object.
 type Cells = fn(&Value, Timestamp) -> Vec<Value>;
 
+const POD: (&str, &str) = ("", "Pod");
+
 /// The columns of a `Scale`; none is marked as the one that identifies the row.
 const SCALE: [(&str, &str); 4] =
     [("Name", "string"), ("Desired", "integer"), ("Available", "integer"), ("Age", "string")];
 
-/// The Table of objects of one resource. Its metadata is empty, for the caller to fill in. The rows
-/// are in the order of the objects, but for FlowSchemas: they are in the order in which they are
-/// tried.
+/// What a Table says of one object.
+#[derive(Debug)]
+pub struct Row {
+    /// Which of the objects it is.
+    pub index: usize,
+    /// One for each column.
+    pub cells: Vec<Value>,
+    /// The `TableRowCondition` of a pod that has ended.
+    pub condition: Option<Value>,
+}
+
+/// The Table of objects of one resource. Its metadata is empty, for the caller to fill in.
 pub fn render(resource: &Resource, objects: &[Value], now: Timestamp, include: Include) -> Value {
-    let columns = resource
-        .columns
-        .iter()
-        .map(|c| {
-            json!({"name": c.name, "type": c.ty, "format": c.format, "description": c.description,
-                "priority": c.priority})
-        })
-        .collect();
+    let written = |Row { index, cells, condition }| {
+        let mut row = row(cells, &objects[index], include);
+        if let Some(condition) = condition {
+            row["conditions"] = Value::Array(vec![condition]);
+        }
+        row
+    };
+    table(columns(resource), rows(resource, objects, now).map(written).collect())
+}
+
+/// The `columnDefinitions` of a resource's Table.
+pub fn columns(resource: &Resource) -> Vec<Value> {
+    let columns = resource.columns.iter().map(|c| {
+        json!({"name": c.name, "type": c.ty, "format": c.format, "description": c.description,
+            "priority": c.priority})
+    });
+    columns.collect()
+}
+
+/// The rows in the order of the objects, but for FlowSchemas: they are in the order in which they are tried.
+pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iterator<Item = Row> {
     let kind = (&*resource.group, &*resource.kind);
     let cells = renderer(kind.0, kind.1);
-    let mut objects: Vec<&Value> = objects.iter().collect();
+    let mut objects: Vec<(usize, &Value)> = objects.iter().enumerate().collect();
     if kind == ("flowcontrol.apiserver.k8s.io", "FlowSchema") {
-        objects.sort_by(|a, b| requests::precedence(a).cmp(&requests::precedence(b)));
+        objects.sort_by_key(|(_, object)| requests::precedence(object));
     }
-    let rows = objects
-        .into_iter()
-        .map(|object| {
-            let cells = match cells {
-                Some(cells) => cells(object, now),
-                None => custom::cells(resource, object, now),
-            };
-            let mut row = row(cells, object, include);
-            if kind == ("", "Pod")
-                && let Some(done) = pod::done(object)
-            {
-                row["conditions"] = json!([done]);
-            }
-            row
-        })
-        .collect();
-    table(columns, rows)
+    objects.into_iter().map(move |(index, object)| Row {
+        index,
+        cells: cells.map_or_else(|| custom::cells(resource, object, now), |cells| cells(object, now)),
+        condition: (kind == POD).then(|| pod::done(object)).flatten(),
+    })
+}
+
+/// Parses a stored object of a built-in kind as far as [`rows`] needs it, and its `resourceVersion`.
+///
+/// # Errors
+/// When it is no object.
+pub fn read(resource: &Resource, json: &[u8]) -> Result<Value, serde_json::Error> {
+    match (&*resource.group, &*resource.kind) {
+        POD => projection::read(json, pod::FIELDS),
+        _ => managed::read(json),
+    }
 }
 
 /// The Table of a workload's `Scale`.
@@ -105,7 +129,7 @@ fn table(columns: Vec<Value>, rows: Vec<Value>) -> Value {
 /// What renders the cells of a built-in kind.
 fn renderer(group: &str, kind: &str) -> Option<Cells> {
     let cells: Cells = match (group, kind) {
-        ("", "Pod") => pod::cells,
+        POD => pod::cells,
         ("", "PodTemplate") => workload::pod_template,
         ("", "ReplicationController") | ("apps", "ReplicaSet") => workload::replica_set,
         ("apps", "Deployment") => workload::deployment,

@@ -6,8 +6,47 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age::{age, human};
+use super::projection::{Field, whole};
 use super::workload::or_none;
 use crate::view::{at, flag, has, int, list, text};
+
+/// All that this file looks at, and the version that a Table of one pod names.
+pub(super) const FIELDS: &[Field] = &[
+    Field(
+        "metadata",
+        &[whole("name"), whole("resourceVersion"), whole("creationTimestamp"), whole("deletionTimestamp")],
+    ),
+    Field(
+        "spec",
+        &[
+            Field("containers", CONTAINER),
+            Field("initContainers", CONTAINER),
+            whole("nodeName"),
+            whole("readinessGates"),
+        ],
+    ),
+    Field(
+        "status",
+        &[
+            whole("phase"),
+            whole("reason"),
+            whole("podIPs"),
+            whole("nominatedNodeName"),
+            Field("conditions", &[whole("type"), whole("status"), whole("reason")]),
+            Field("containerStatuses", CONTAINER_STATUS),
+            Field("initContainerStatuses", CONTAINER_STATUS),
+        ],
+    ),
+];
+const CONTAINER: &[Field] = &[whole("name"), whole("restartPolicy")];
+const CONTAINER_STATUS: &[Field] = &[
+    whole("name"),
+    whole("ready"),
+    whole("started"),
+    whole("restartCount"),
+    whole("state"),
+    whole("lastState"),
+];
 
 /// What the containers' statuses add up to.
 struct Summary {

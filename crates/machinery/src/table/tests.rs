@@ -9,7 +9,13 @@ fn now() -> Timestamp {
 
 fn row(group: &str, version: &str, plural: &str, object: Value) -> Value {
     let resource = resource::find(group, version, plural).unwrap();
+    let parsed = read(resource, object.to_string().as_bytes()).unwrap();
     let table = render(resource, &[object], now(), Include::None);
+    assert_eq!(
+        render(resource, &[parsed], now(), Include::None),
+        table,
+        "a cell needs a field that is not read"
+    );
     let (columns, cells) = (&table["columnDefinitions"], table["rows"][0]["cells"].clone());
     // The real server tells the age of an IPAddress without a column for it.
     let columns = columns.as_array().unwrap().len() + usize::from(plural == "ipaddresses");
