@@ -145,10 +145,8 @@ fn tells_of_client(name: &HeaderName) -> bool {
 /// Those that always are, those that `Connection` names, and those that `also` accepts. A client cannot have the host
 /// or the length removed so, since the request was routed and framed by them.
 fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool) {
-    let named =
-        headers.get_all(CONNECTION).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
-    let named = named.map(str::trim).filter(|name| {
-        !["keep-alive", "host", "content-length"].iter().any(|it| name.eq_ignore_ascii_case(it))
+    let named = tokens(headers, &CONNECTION).filter(|name| {
+        !["keep-alive", "host", "content-length"].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
     });
     let is_hop_by_hop = |name: &HeaderName| {
         matches!(
@@ -156,7 +154,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    let mut gone: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
+    let mut gone: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
     gone.extend(headers.keys().filter(|name| is_hop_by_hop(name) || also(name)).cloned());
     for name in gone {
         headers.remove(name);
@@ -164,8 +162,13 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool
 }
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|given| given.trim().eq_ignore_ascii_case(token))
+    tokens(headers, name).any(|given| given.eq_ignore_ascii_case(token.as_bytes()))
+}
+
+/// The items of a header that is a list (RFC 9110, 5.6.1).
+fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let values = headers.get_all(name).into_iter();
+    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
 fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) -> Option<HeaderValue> {
