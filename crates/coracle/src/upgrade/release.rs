@@ -29,31 +29,34 @@ pub(crate) struct Tarball {
     pub(crate) digest: Digest,
 }
 
-/// A version's numbers; what follows a `-` or `+` is not compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version([u64; 3]);
+/// A release's version, without what follows a `+`: that has no part in their order (SemVer 2.0.0, 10).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version(semver::Version);
 
 impl std::str::FromStr for Version {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let version = parse_semver(text)?;
-        Ok(Self([version.major, version.minor, version.patch]))
+        let version = text.parse().with_context(|| format!("{text:?} is no version"))?;
+        Ok(Self(semver::Version { build: semver::BuildMetadata::EMPTY, ..version }))
     }
 }
 
 impl Version {
     /// Whether this is of a later minor or major version.
-    pub(crate) fn is_ahead_of(self, other: Self) -> bool {
-        self.0[..2] > other.0[..2]
+    pub(crate) fn is_ahead_of(&self, other: &Self) -> bool {
+        self.series() > other.series()
     }
 
     /// Whether it is more than one minor version ahead. The first of a major version follows any of the one before.
-    pub(crate) fn is_far_ahead_of(self, other: Self) -> bool {
-        let ([major, minor, _], [other_major, other_minor, _]) = (self.0, other.0);
-        let is_next = [major, minor] == [other_major, other_minor.saturating_add(1)]
-            || [major, minor] == [other_major.saturating_add(1), 0];
-        self.is_ahead_of(other) && !is_next
+    pub(crate) fn is_far_ahead_of(&self, other: &Self) -> bool {
+        let [major, minor] = other.series();
+        let next = [[major, minor.saturating_add(1)], [major.saturating_add(1), 0]];
+        self.is_ahead_of(other) && !next.contains(&self.series())
+    }
+
+    fn series(&self) -> [u64; 2] {
+        [self.0.major, self.0.minor]
     }
 }
 
@@ -61,18 +64,14 @@ impl Version {
 pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
     let (from, to): (Version, Version) = (running.parse()?, wanted.parse()?);
     ensure!(
-        parse_semver(wanted)?.cmp_precedence(&parse_semver(running)?).is_ge(),
+        to >= from,
         "{wanted} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
     );
     ensure!(
-        !to.is_far_ahead_of(from),
+        !to.is_far_ahead_of(&from),
         "{wanted} is more than one minor version ahead of {running}, which runs"
     );
     Ok(())
-}
-
-fn parse_semver(text: &str) -> Result<semver::Version> {
-    text.parse().with_context(|| format!("{text:?} is no version"))
 }
 
 /// The tarballs of a `SHA256SUMS`, whoever has written it.

@@ -110,9 +110,9 @@ fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
         let runs = &machine.report.version;
         if machine.is_chosen {
             release::check_step(runs, version).with_context(|| machine.to_string())?;
-        } else if machine.is_master && chooses_nodes && wanted.is_ahead_of(runs.parse()?) {
+        } else if machine.is_master && chooses_nodes && wanted.is_ahead_of(&runs.parse()?) {
             bail!("{machine} runs {runs}: upgrade the masters first");
-        } else if !machine.is_master && chooses_masters && wanted.is_far_ahead_of(runs.parse()?) {
+        } else if !machine.is_master && chooses_masters && wanted.is_far_ahead_of(&runs.parse()?) {
             bail!(
                 "{machine} runs {runs}, more than one minor version behind {version}: upgrade it first, or delete it"
             );
