@@ -74,9 +74,9 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         {workload && idleTime !== undefined && <ScaleToZero workload={workload} state={state} idleTime={idleTime} />}
         <Details application={application} state={state} />
       </div>
+      <Pods pods={pods} />
       <Charts application={application} numbers={numbers} hasRoutes={routes.length > 0} />
       <Modules pods={pods} />
-      <Pods pods={pods} />
     </Page>
   );
 }

@@ -33,7 +33,7 @@ export function Overview() {
       <Problems problems={problems} showNamespace={!namespace} />
       {applications.length > 0 && (
         <>
-          <Traffic numbers={numbers} />
+          {applications.some(({ routes }) => routes.length > 0) && <Traffic numbers={numbers} />}
           <ApplicationTable applications={applications} numbers={numbers} showNamespace={!namespace} />
           <Usage numbers={numbers} />
         </>

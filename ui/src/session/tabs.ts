@@ -8,12 +8,15 @@ type Message =
 const channel = new BroadcastChannel("coracle.session");
 const post = (message: Message) => channel.postMessage(message);
 let isAsking = false;
+// Otherwise a tab that nobody answered would take, once signed out, what is offered to another.
+token.subscribe(() => {
+  isAsking = false;
+});
 
 channel.onmessage = ({ data: message }: MessageEvent<Message>) => {
   if (message.type === "asked" && token.get()) {
     post({ type: "offered", token: token.get(), namespace: namespace.get() });
-  } else if (message.type === "offered" && isAsking && !token.get()) {
-    isAsking = false;
+  } else if (message.type === "offered" && isAsking) {
     namespace.set(message.namespace);
     token.set(message.token);
   } else if (message.type === "ended" && message.token === token.get()) {
