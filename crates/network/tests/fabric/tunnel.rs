@@ -1,10 +1,11 @@
 //! Two nodes: streams between their pods over mutual TLS, and who is not let in.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use coracle_cri::network::v1::{Endpoint, Node, Protocol, Service, SyncRequest};
 use coracle_network::{AttachSpec, Config, Error, Fabric, HostPort, PodNet, TunnelConfig};
+use coracle_uplink::Hub;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
@@ -84,7 +85,7 @@ fn node(ca: &Ca, name: &'static str, cidr: &'static str) -> TestNode {
 }
 
 fn node_as(tunnel: TunnelConfig, name: &'static str, cidr: &'static str) -> TestNode {
-    let mut config = Config::new(name, tunnel.listen.unwrap().ip());
+    let mut config = Config::new(name, tunnel.listen.map_or(Ipv4Addr::LOCALHOST.into(), |at| at.ip()));
     config.tunnel = Some(tunnel);
     config.shares_host = true;
     let fabric = Fabric::new(config).unwrap();
@@ -103,7 +104,7 @@ fn request(generation: u64, nodes: &[&TestNode]) -> SyncRequest {
             .map(|node| Node {
                 name: node.name.to_owned(),
                 pod_cidrs: vec![node.cidr.to_owned()],
-                tunnel_address: node.fabric.tunnel_address().unwrap().to_string(),
+                tunnel_address: node.fabric.tunnel_address().map(|at| at.to_string()).unwrap_or_default(),
             })
             .collect(),
         ..SyncRequest::default()
@@ -203,8 +204,22 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
 async fn datagrams_cross_the_tunnel() {
     let ca = authority();
     let a = node(&ca, "node-a", "10.128.0.0/18");
-    let b = node(&ca, "node-b", "10.128.64.0/18");
-    introduce(1, &[&a, &b]);
+    exchange_datagrams(&a, &node(&ca, "node-b", "10.128.64.0/18")).await;
+}
+
+#[tokio::test]
+async fn datagrams_cross_a_relay() {
+    let ca = authority();
+    let hub = Hub::new(client_config(&ca, issue(&ca, "master", "master")));
+    let device = |name, cidr| {
+        let tunnel = tunnel(&ca, &format!("system:node:{name}"), name);
+        node_as(TunnelConfig { listen: None, uplink: Some(hub.attach(name)), ..tunnel }, name, cidr)
+    };
+    exchange_datagrams(&device("node-a", "10.128.0.0/18"), &device("node-b", "10.128.64.0/18")).await;
+}
+
+async fn exchange_datagrams(a: &TestNode, b: &TestNode) {
+    introduce(1, &[a, b]);
     let mut asking = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
     let mut asked = b.pod.bind_datagrams(b.pod.ip(), 53).unwrap();
     asking.send("question".into(), asked.local_addr()).unwrap();
