@@ -65,8 +65,9 @@ async fn main() {
     tokio::time::sleep(Duration::from_secs(20)).await;
     println!("idle: all masters together take {:.0} % of a core", (cpu_s(&masters) - before) * 5.0);
 
-    let lost: Vec<_> =
-        agents.iter().filter(|(uplink, _)| uplink.master().as_ref() == Some(&urls[0])).collect();
+    let homes: Vec<_> = agents.iter().map(|(uplink, _)| uplink.master()).collect();
+    let (lost, others): (Vec<_>, Vec<_>) =
+        agents.iter().zip(&homes).partition(|(_, home)| home.as_ref() == Some(&urls[0]));
     drop(masters.remove(0));
     let (began, mut writes) = (Instant::now(), Vec::new());
     let is_back = async |(uplink, client): &(Uplink, kube::Client)| {
@@ -76,14 +77,17 @@ async fn main() {
     };
     tokio::select! {
         () = tokio::time::sleep(Duration::from_secs(300)) => panic!("some agents are not back after five minutes"),
-        _ = futures::future::join_all(lost.iter().map(|agent| is_back(agent))) => {}
+        _ = futures::future::join_all(lost.iter().map(|(agent, _)| is_back(agent))) => {}
         () = write_steadily(admin, &mut writes) => {}
     }
     println!("{} agents lost their master and were back after {:.1?}", lost.len(), began.elapsed());
-    let longest = writes.iter().copied().fold(0.0, f64::max);
+    let moved = others.iter().filter(|((uplink, _), home)| uplink.master() != **home).count();
+    println!("{moved} others left a master that lives");
+    let Some((first, later)) = writes.split_first() else { return };
+    let longest = later.iter().copied().fold(0.0, f64::max);
     println!(
-        "writes meanwhile: median {:.1} ms, longest {longest:.0} ms (with the election)",
-        up::median(writes)
+        "the first write, which waits for an election, took {first:.0} ms; later ones: median {:.1} ms, longest {longest:.0} ms",
+        up::median(writes.clone())
     );
 }
 
