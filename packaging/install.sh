@@ -8,11 +8,12 @@ release_key=''
 
 usage() {
     cat <<'END'
-usage: install.sh [--from URL|DIR] [--prefix DIR] [--public-key KEY]
+usage: install.sh [--from URL|DIR] [--prefix DIR] [--public-key KEY] [--agent]
 
   --from        where the release's files are        [$CORACLE_DOWNLOAD_URL; this script's release]
   --prefix      installs into its bin/ and share/    [$CORACLE_PREFIX; ~/.local, or /usr/local for root]
   --public-key  insist on this minisign signature    [$CORACLE_PUBLIC_KEY]
+  --agent       the small program for devices, without the control plane
 
 The tarball is always checked against SHA256SUMS. The signature of that is checked where minisign is installed.
 END
@@ -67,6 +68,7 @@ targets() {
 # Unpacks the first tarball whose program runs here, and sets $unpacked to its folder.
 unpack() {
     for target in $(targets); do
+        target=$target$variant
         line=$(grep "^[0-9a-f]*  coracle-[0-9a-z.-]*-$target\\.tar\\.gz\$" "$work/SHA256SUMS") || continue
         name=${line##* }
         fetch "$name"
@@ -76,18 +78,19 @@ unpack() {
         "$unpacked/coracle" version >/dev/null </dev/null && return
         say "note: the program for $target does not run here"
     done
-    fail "$from has no program for this machine ($(uname -sm))"
+    fail "$from has no ${variant:+small }program for this machine ($(uname -sm))"
 }
 
 main() {
     # Run as a file of a release's folder, and not from a pipe, it installs from there.
     if [ "${0##*/}" = install.sh ] && [ -f "$(dirname "$0")/SHA256SUMS" ]; then release_url=$(dirname "$0"); fi
-    from=${CORACLE_DOWNLOAD_URL:-$release_url} prefix=${CORACLE_PREFIX:-} key=${CORACLE_PUBLIC_KEY:-}
+    from=${CORACLE_DOWNLOAD_URL:-$release_url} prefix=${CORACLE_PREFIX:-} key=${CORACLE_PUBLIC_KEY:-} variant=''
     while [ $# -gt 0 ]; do
         case $1 in
             --from) from=${2:?--from needs a value} ;;
             --prefix) prefix=${2:?--prefix needs a value} ;;
             --public-key) key=${2:?--public-key needs a value} ;;
+            --agent) variant=-agent; shift; continue ;;
             -h | --help) usage; exit ;;
             *) usage >&2; fail "unknown argument $1" ;;
         esac

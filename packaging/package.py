@@ -20,7 +20,14 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--version", required=True, help="such as 1.2.3 or 1.2.3-rc.1")
-    add("--binary", required=True, action="extend", nargs="+", metavar="TRIPLE=PATH", help="the program for a target")
+    add(
+        "--binary",
+        required=True,
+        action="extend",
+        nargs="+",
+        metavar="TRIPLE=PATH",
+        help="the program for a target; TRIPLE-agent=PATH for one without the control plane",
+    )
     add("--share", required=True, type=Path, metavar="DIR", help="has completions/, man/, console-licenses.txt")
     add("--out", required=True, type=Path, metavar="DIR", help="where the files go; must be new or empty")
     add("--format", action="append", choices=FORMATS, help="make only these; default: all")

@@ -67,6 +67,19 @@ jobs:
           name: program-${{ matrix.target }}
           path: target/${{ matrix.target }}/dist/coracle
 
+      - name: Build the small program for devices
+        if: runner.os == 'Linux'
+        run: |
+          CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
+          export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE PATH=$RUNNER_TEMP/zig/bin:$PATH
+          cargo zigbuild --locked -p coracle --features agent-only --profile agent --target "$TARGET$GLIBC"
+
+      - uses: actions/upload-artifact@v5
+        if: runner.os == 'Linux'
+        with:
+          name: program-${{ matrix.target }}-agent
+          path: target/${{ matrix.target }}/agent/coracle
+
   package:
     needs: build
     runs-on: ubuntu-24.04

@@ -2,7 +2,7 @@
 
 import re
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from elftools.common.exceptions import ELFError
@@ -13,6 +13,8 @@ from macholib.MachO import MachO
 from .support import ReleaseError
 
 TRIPLE = re.compile(r"(x86_64|aarch64)-(?:unknown-(linux)-(gnu|musl)|apple-(darwin))")
+#: After a triple: the program has no control plane.
+AGENT = "-agent"
 ELF_MACHINES = {"x86_64": "EM_X86_64", "aarch64": "EM_AARCH64"}
 MACH_CPU_TYPES = {"x86_64": 0x01000007, "aarch64": 0x0100000C}
 #: The libraries that every Linux with glibc has, as manylinux lists them.
@@ -32,6 +34,13 @@ class Binary:
     #: The oldest glibc or macOS that runs it; `None` for a static program.
     needs: tuple[int, int] | None
     libraries: tuple[str, ...] = ()
+    #: Built with the feature `agent-only`.
+    is_agent: bool = False
+
+    @property
+    def target(self) -> str:
+        """What the names of its files end with."""
+        return self.triple + AGENT * self.is_agent
 
     @property
     def static(self) -> bool:
@@ -44,8 +53,9 @@ class Binary:
 
 
 def inspect(argument: str) -> Binary:
-    """Reads `TRIPLE=PATH`, and checks that the file is a program for that target."""
-    triple, _, name = argument.partition("=")
+    """Reads `TRIPLE=PATH` or `TRIPLE-agent=PATH`, and checks that the file is a program for that target."""
+    target, _, name = argument.partition("=")
+    triple = target.removesuffix(AGENT)
     if not (match := TRIPLE.fullmatch(triple)) or not name:
         raise ReleaseError(f"--binary {argument}: expected TRIPLE=PATH with a triple like {TRIPLE.pattern}")
     path = Path(name).absolute()
@@ -55,7 +65,7 @@ def inspect(argument: str) -> Binary:
         raise ReleaseError(f"{path} is not a program for {triple}: {error}") from error
     if match[3] == "musl" and not binary.static:
         raise ReleaseError(f"{path} is not static, as a program for {triple} must be")
-    return binary
+    return replace(binary, is_agent=target != triple)
 
 
 def _inspect_elf(triple: str, path: Path, arch: str) -> Binary:

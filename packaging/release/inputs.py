@@ -22,7 +22,8 @@ class Release:
     """The inputs. `work` is scratch space, and `out` within it collects the finished files."""
 
     version: str
-    binaries: tuple[Binary, ...]
+    #: With those for agents, which only tarballs carry.
+    all_binaries: tuple[Binary, ...]
     completions: dict[str, Path]
     man_pages: Files
     console_licenses: str
@@ -38,7 +39,7 @@ class Release:
         if not re.fullmatch(r"((https?|file)://[\w./:%@+~-]+)?", arguments.download_url):
             raise ReleaseError(f"--download-url {arguments.download_url}: expected the plain URL of a folder")
         binaries = tuple(map(inspect, sorted(arguments.binary)))
-        if len({binary.triple for binary in binaries}) < len(binaries):
+        if len({binary.target for binary in binaries}) < len(binaries):
             raise ReleaseError("--binary names a target twice")
         man_pages = files_of(arguments.share / "man")
         if "coracle.1" not in man_pages:
@@ -51,6 +52,11 @@ class Release:
         return cls(arguments.version, binaries, completions, man_pages, console, url, maintainer, int(epoch), work)
 
     @property
+    def binaries(self) -> list[Binary]:
+        """The whole programs."""
+        return [binary for binary in self.all_binaries if not binary.is_agent]
+
+    @property
     def out(self) -> Path:
         return self.work / "out"
 
@@ -60,7 +66,7 @@ class Release:
 
     def stem(self, binary: Binary) -> str:
         """The name of a target's tarball and of the folder in it. `install.sh` and `cargo binstall` rely on it."""
-        return f"coracle-{self.version}-{binary.triple}"
+        return f"coracle-{self.version}-{binary.target}"
 
     def one_per_platform(self, *, prefer_static: bool) -> list[Binary]:
         """For formats that cannot tell the programs for glibc and for musl apart."""

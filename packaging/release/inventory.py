@@ -52,7 +52,7 @@ class Crate:
 
 def build(release: Release, kept_metadata: list[Path] | None) -> None:
     console = release.console_licenses
-    for binary in release.binaries:
+    for binary in release.all_binaries:
         if kept_metadata:
             workspaces = [json.loads(file.read_text()) for file in kept_metadata]
         else:

@@ -11,6 +11,8 @@ SDK = ROOT / "sdk/npm"
 
 
 def build(release: Release) -> None:
+    if not release.binaries:
+        return
     main = json.loads((SDK / "package.json").read_text())
     # Only a package with a version and its programs is fit to be published.
     del main["private"]

@@ -7,7 +7,7 @@ from .support import below, stage, write_tar
 
 
 def build(release: Release) -> None:
-    for binary in release.binaries:
+    for binary in release.all_binaries:
         stem = release.stem(binary)
         files = {
             **release.programs(binary),
@@ -16,5 +16,5 @@ def build(release: Release) -> None:
             "README.md": ROOT / "README.md",
             "CHANGELOG.md": ROOT / "CHANGELOG.md",
         }
-        folder = stage(release.work / f"tarball-{binary.triple}", below(stem, files))
+        folder = stage(release.work / f"tarball-{binary.target}", below(stem, files))
         write_tar(release.out / f"{stem}.tar.gz", folder, release.epoch)

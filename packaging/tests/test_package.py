@@ -92,6 +92,17 @@ def test_the_image_is_read_as_oci_and_as_dockers_archive(out):
     assert all((root / volume[1:]).stat().st_mode & 0o7777 == 0o1777 for volume in config["config"]["Volumes"])
 
 
+def test_a_program_for_agents_has_a_tarball_and_nothing_else(package):
+    package("out", f"--binary={GNU}-agent={SHELL}", signed=False)
+    stem = f"coracle-{VERSION}-{GNU}-agent"
+    assert {name.removeprefix(stem) for name in os.listdir("out")} == {
+        *(".tar.gz", ".cdx.json", ".licenses.txt", "SHA256SUMS", "install.sh")
+    }
+    assert "does not run" not in sh("sh out/install.sh --prefix prefix", status=1)
+    # The stand-in does not know the argument `version`.
+    assert f"{GNU}-agent does not run" in sh("sh out/install.sh --agent --prefix prefix", status=1)
+
+
 def test_what_is_left_out_is_said(package):
     printed = package("out", f"--binary={GNU}={SHELL}", "--format=image", signed=False)
     assert "needs a static program" in printed and "nothing is signed" in printed

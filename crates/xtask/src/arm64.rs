@@ -5,11 +5,10 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::layers::metadata;
-use crate::{cargo_command, run};
+use crate::{cargo_command, dist, run};
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
-/// Debian's emulator, and where its cross toolchain has the C library.
+/// Debian's emulator, and where its package has the C library for arm64.
 const QEMU: [&str; 3] = ["qemu-aarch64-static", "-L", "/usr/aarch64-linux-gnu"];
 /// qemu keeps a record of every page that is mapped, so it cannot have the terabytes that the pool of instances reserves.
 const ADDRESS_SPACE: &str = "prlimit --as=137438953472";
@@ -22,13 +21,9 @@ const TEST: &str = "compiling::a_master_compiles_for_a_device";
 pub fn check(root: &Path) -> Result<()> {
     ensure!(
         Command::new(QEMU[0]).arg("--version").output().is_ok(),
-        "this needs `apt install qemu-user-static gcc-aarch64-linux-gnu` and `rustup target add {TARGET}`"
+        "this needs `apt install qemu-user-static libc6-arm64-cross` and `rustup target add {TARGET}`"
     );
-    let arguments = ["build", "--release", "-p", "coracle", "--features", "agent-only", "--target", TARGET];
-    let mut build = cargo_command(root, &arguments);
-    run(build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"), &arguments)?;
-
-    let agent = metadata(root)?.target_directory.join(TARGET).join("release/coracle");
+    let agent = dist::build_agent(root, TARGET)?;
     let arguments = ["test", "--release", "--workspace", "--test", "processes", "--", "--exact", TEST];
     let mut test = cargo_command(root, &arguments);
     test.env("CORACLE_DEVICE_PROGRAM", agent)

@@ -20,6 +20,13 @@ const MODULES: [&str; 2] = ["toolbox", "coreutils"];
 /// The oldest C library that a portable program runs with: CentOS 7's, and that of Python's manylinux2014.
 const GLIBC: &str = "2.17";
 
+/// Of `Cargo.toml`.
+#[derive(Clone, Copy)]
+enum Profile {
+    Dist,
+    Agent,
+}
+
 /// Builds the program twice, the second time with what the first counted under load, and says where it is.
 ///
 /// # Errors
@@ -27,7 +34,10 @@ const GLIBC: &str = "2.17";
 pub fn build(root: &Path) -> Result<()> {
     let compiler = Compiler::ask()?;
     let profile = train(root, &compiler)?;
-    println!("{}", compile(root, "build", &compiler.host, &flag("-Cprofile-use=", &profile))?.display());
+    println!(
+        "{}",
+        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-use=", &profile))?.display()
+    );
     Ok(())
 }
 
@@ -41,22 +51,37 @@ pub fn build_portable(
     compiler: &Compiler,
     targets: &[String],
 ) -> Result<Vec<(String, PathBuf)>> {
-    let is_linux = |target: &String| target.contains("-linux-");
-    if targets.iter().any(is_linux) && !crate::installed("cargo-zigbuild") {
-        bail!("programs for Linux are linked by Zig: `pip install cargo-zigbuild ziglang`");
-    }
     let build = |target: &String| {
         let flags = if *target == compiler.host {
             flag("-Cprofile-use=", &train(root, compiler)?)
         } else {
             OsString::new()
         };
-        Ok((
-            target.clone(),
-            compile(root, if is_linux(target) { "zigbuild" } else { "build" }, target, &flags)?,
-        ))
+        Ok((target.clone(), compile(root, portable_build(target)?, target, Profile::Dist, &flags)?))
     };
+    // Before an hour of training.
+    targets.iter().try_for_each(|target| portable_build(target).map(drop))?;
     targets.iter().map(build).collect()
+}
+
+/// Builds the small program for devices, which has no control plane; answers its path.
+///
+/// # Errors
+/// When the build fails, and without `cargo-zigbuild` for Linux.
+pub fn build_agent(root: &Path, target: &str) -> Result<PathBuf> {
+    compile(root, portable_build(target)?, target, Profile::Agent, OsStr::new(""))
+}
+
+/// Cargo's subcommand for a program that runs on old systems too.
+fn portable_build(target: &str) -> Result<&'static str> {
+    if !target.contains("-linux-") {
+        return Ok("build");
+    }
+    ensure!(
+        crate::installed("cargo-zigbuild"),
+        "programs for Linux are linked by Zig: `pip install cargo-zigbuild ziglang`"
+    );
+    Ok("zigbuild")
 }
 
 /// Builds the program with counters, puts load on it, and answers the file with the counts.
@@ -66,7 +91,8 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let counts = target.join("dist-counts");
     remove_dir(&counts)?;
 
-    let program = compile(root, "build", &compiler.host, &flag("-Cprofile-generate=", &counts))?;
+    let program =
+        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-generate=", &counts))?;
     let (gateway, tools) = GATEWAY_BENCHMARK;
     let has_tools = tools.into_iter().all(crate::installed);
     if !has_tools {
@@ -88,12 +114,17 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
 
 /// Builds with a flag for what the program consists of, and answers its path. Naming a target keeps the flag from
 /// what only the build runs.
-fn compile(root: &Path, subcommand: &str, target: &str, flag: &OsStr) -> Result<PathBuf> {
+fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flag: &OsStr) -> Result<PathBuf> {
     let is_versioned = subcommand == "zigbuild" && target.ends_with("-gnu");
     let named = if is_versioned { format!("{target}.{GLIBC}") } else { target.to_owned() };
-    let arguments = [subcommand, "-p", "coracle", "--profile", "dist", "--target", &named];
+    let (profile, features): (_, &[&str]) = match profile {
+        Profile::Dist => ("dist", &[]),
+        Profile::Agent => ("agent", &["--features", "agent-only"]),
+    };
+    let arguments =
+        [&[subcommand, "-p", "coracle", "--profile", profile, "--target", &named], features].concat();
     run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flag), &arguments)?;
-    Ok(metadata(root)?.target_directory.join(target).join("dist/coracle"))
+    Ok(metadata(root)?.target_directory.join(target).join(profile).join("coracle"))
 }
 
 fn flag(name: &str, path: &Path) -> OsString {

@@ -12,13 +12,19 @@ use crate::compiler::Compiler;
 use crate::layers::metadata;
 use crate::{dist, ui};
 
+/// After a triple: the program has no control plane.
+const AGENT: &str = "-agent";
+
 /// `cargo xtask release`.
 #[derive(Args)]
 pub struct Release {
     /// Build for this target, by `cargo zigbuild` if it is Linux; default: this machine's, unless --binary is given.
     #[arg(long = "target", value_name = "TRIPLE")]
     targets: Vec<String>,
-    /// Take a program that was built elsewhere.
+    /// Build only the small programs for devices, which every target of Linux gets too.
+    #[arg(long)]
+    agents_only: bool,
+    /// Take a program that was built elsewhere; TRIPLE-agent=PATH for a small one.
     #[arg(long = "binary", value_name = "TRIPLE=PATH", value_parser = binary)]
     binaries: Vec<(String, PathBuf)>,
     /// Where the files go; default: `release-VERSION` in the target directory.
@@ -32,25 +38,31 @@ impl Release {
     /// # Errors
     /// When a tool is missing or fails, or none of the programs runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
-        let Self { mut targets, mut binaries, out } = self;
+        let Self { mut targets, agents_only, mut binaries, out } = self;
         let (compiler, version) = (Compiler::ask()?, env!("CARGO_PKG_VERSION"));
         if targets.is_empty() && binaries.is_empty() {
             targets.push(compiler.host.clone());
         }
-        let processor = |triple: &str| triple.trim_end_matches("-gnu").trim_end_matches("-musl").to_owned();
-        let mut all = targets.iter().chain(binaries.iter().map(|(triple, _)| triple));
-        let native = all.find(|triple| processor(triple) == processor(&compiler.host)).cloned();
-        let native =
-            native.context("one of the programs must run here: it writes completions and man pages")?;
+        let runs_here = |target: &str| platform(target) == platform(&compiler.host);
+        let mut all = targets.iter().chain(binaries.iter().map(|(target, _)| target));
+        ensure!(
+            all.any(|target| runs_here(target)),
+            "one of the programs must run here: it writes completions and man pages"
+        );
         ui::build(root)?;
-        binaries.extend(dist::build_portable(root, &compiler, &targets)?);
-        binaries.iter().try_for_each(|(_, program)| check_console(root, program))?;
+        if !agents_only {
+            binaries.extend(dist::build_portable(root, &compiler, &targets)?);
+        }
+        for target in targets.iter().filter(|target| target.contains("-linux-")) {
+            binaries.push((format!("{target}{AGENT}"), dist::build_agent(root, target)?));
+        }
+        let mut whole = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT));
+        whole.try_for_each(|(_, program)| check_console(root, program))?;
 
         let target_dir = metadata(root)?.target_directory;
         let share = target_dir.join("release-share");
-        for (_, program) in binaries.iter().filter(|(triple, _)| *triple == native) {
-            write_share(program, &share)?;
-        }
+        let native = binaries.iter().find(|(target, _)| runs_here(target));
+        write_share(&native.context("there is no program for this machine")?.1, &share)?;
         fs::copy(root.join(ui::DIST).join("licenses.txt"), share.join("console-licenses.txt"))?;
         let mut package = Command::new(root.join("packaging/package.py"));
         package.args(["--version", version, "--share"]).arg(share);
@@ -64,6 +76,11 @@ impl Release {
         );
         Ok(())
     }
+}
+
+/// Processor and system of a target.
+fn platform(target: &str) -> &str {
+    target.trim_end_matches(AGENT).trim_end_matches("-gnu").trim_end_matches("-musl")
 }
 
 /// A program must have the console whose licences go with it. The page names the other files by their hashes.

@@ -99,19 +99,22 @@ pub(crate) fn own_tarball(data_dir: &Path, checksums: &[u8], signature: &str) ->
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
-    let (all, targets) = (tarballs(checksums), own_targets());
+    let (all, targets) = (tarballs(checksums), own_targets(cfg!(feature = "agent-only")));
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
     own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
 }
 
-/// The targets whose programs run where this one does, the best first.
-fn own_targets() -> Vec<String> {
+/// The targets whose programs run where this one does, the best first. A device keeps to the small program, where a
+/// release has one.
+fn own_targets(is_agent_only: bool) -> Vec<String> {
     let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
         (true, _) => &["apple-darwin"],
         (_, true) => &["unknown-linux-musl"],
         _ => &["unknown-linux-gnu", "unknown-linux-musl"],
     };
-    systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH)).collect()
+    let whole = systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH));
+    let agents = whole.clone().filter(|_| is_agent_only).map(|target| format!("{target}-agent"));
+    agents.chain(whole).collect()
 }
 
 /// The key that this program was built with, and those of [`KEYS_FILE`]. None ever comes from the cluster: who takes
@@ -200,5 +203,13 @@ mod tests {
         let found = tarballs(names.map(|name| format!("{hex}  {name}\n")).concat().as_bytes());
         let found: Vec<_> = found.iter().map(|one| (one.version.as_str(), one.target.as_str())).collect();
         assert_eq!(found, [("0.2.0-rc.1", "aarch64-apple-darwin")]);
+    }
+
+    #[test]
+    fn only_a_program_without_the_control_plane_is_replaced_by_such_a_one() {
+        let (whole, small) = (own_targets(false), own_targets(true));
+        assert!(!whole.iter().any(|target| target.ends_with("-agent")));
+        assert_eq!(small[0], format!("{}-agent", whole[0]));
+        assert!(small.ends_with(&whole));
     }
 }
