@@ -23,6 +23,10 @@ use kube::Api;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+/// That of the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Agents that start at a time.
 const STARTS_MAX: usize = 32;
 

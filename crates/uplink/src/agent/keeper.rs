@@ -28,9 +28,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after all masters have failed, doubling up to the maximum; up to half of it is left out at random.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-/// When a master dies, its nodes spread their return over so much time for each of them, up to the maximum.
-const SPREAD_PER_UPLINK: Duration = Duration::from_millis(4);
-const SPREAD_MAX: Duration = Duration::from_secs(20);
+/// When a master dies, its nodes spread their return over so much time for each of them, up to the maximum. A return
+/// has three handshakes of TLS and five watches, which take a slow master 10 ms: any faster, and its other work waits.
+const SPREAD_PER_UPLINK: Duration = Duration::from_millis(15);
+const SPREAD_MAX: Duration = Duration::from_secs(25);
 /// Seconds until a node that is not at its preferred master tries to go there. The time doubles after each attempt,
 /// up to the maximum: that master may never be reachable from here.
 const REBALANCE_S: Range<u64> = 60..180;
