@@ -12,13 +12,19 @@ use rustix::mm::{Advice, madvise};
 /// its start.
 const STARTS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 
+/// How often the small program for devices does so again: each rare chore maps its code, and that of its neighbours.
+const DEVICE_PERIOD: Duration = Duration::from_secs(30);
+
 /// Takes the program's code and constants out of the process when its start is over. It stays in the system's cache;
 /// what is used again is mapped again, sixteen pages at a time and without reading a disk.
 pub(crate) async fn forget_start() {
-    for start in STARTS {
-        tokio::time::sleep(start).await;
+    let (mut mappings, mut pauses) = (None, STARTS.into_iter());
+    while let Some(pause) = pauses.next().or(cfg!(feature = "agent-only").then_some(DEVICE_PERIOD)) {
+        tokio::time::sleep(pause).await;
         purge_heap();
-        if let Err(error) = unmap() {
+        // Where the system does not list them, they stay.
+        let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
+        if let Err(error) = mappings.iter().try_for_each(unmap) {
             tracing::debug!(%error, "what the start needed stays mapped");
         }
     }
@@ -30,17 +36,21 @@ fn purge_heap() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
-#[expect(unsafe_code, reason = "the system is told of addresses")]
-fn unmap() -> io::Result<()> {
+/// Those of [`unwritten`].
+fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
     let program = fs::read_link("/proc/self/exe")?;
     // Line by line: with the pool of instances the list has a megabyte.
-    for line in BufReader::new(File::open("/proc/self/maps")?).lines() {
-        let Some((start, length)) = unwritten(&line?, &program.to_string_lossy()) else { continue };
-        // SAFETY: a private mapping of a file that cannot be written to has the file's contents, and gets
-        // them again.
-        unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, Advice::LinuxDontNeed)? };
-    }
-    Ok(())
+    let lines = BufReader::new(File::open("/proc/self/maps")?).lines();
+    lines
+        .filter_map(|line| line.map(|line| unwritten(&line, &program.to_string_lossy())).transpose())
+        .collect()
+}
+
+/// Takes one of [`program_mappings`], which last as long as the process.
+#[expect(unsafe_code, reason = "the system is told of addresses")]
+fn unmap(&(start, length): &(usize, usize)) -> io::Result<()> {
+    // SAFETY: a private mapping of a file that cannot be written to has the file's contents, and gets them again.
+    Ok(unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, Advice::LinuxDontNeed) }?)
 }
 
 /// Address and length of a mapping of the program's code or constants (proc_pid_maps(5)); `None` for others,
@@ -70,6 +80,6 @@ mod tests {
         assert_eq!(of("1000-3000 r--p 00001000 fe:00 12 /bin/coracle"), None);
         assert_eq!(of("1000-3000 r-xp 00001000 fe:00 12 /lib/libc.so"), None);
         assert_eq!(of("1000-3000 rw-p 00000000 00:00 0 "), None);
-        unmap().unwrap();
+        program_mappings().unwrap().iter().try_for_each(unmap).unwrap();
     }
 }
