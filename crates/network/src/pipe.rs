@@ -108,7 +108,9 @@ impl End {
             return Poll::Pending;
         }
         let count = room.min(length);
-        direction.bytes.reserve(count);
+        // A power of two, as the limit is: the write that fills the pipe up then moves nothing.
+        let held = direction.bytes.len();
+        direction.bytes.reserve_exact((held + count).next_power_of_two() - held);
         let mut left = count;
         for part in parts {
             let taken = &part[..part.len().min(left)];

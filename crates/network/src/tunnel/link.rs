@@ -10,13 +10,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, Sleep};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 pub(crate) use yamux::Mode;
+
+use super::cork::Cork;
 
 /// Streams that yamux carries on one connection, of both sides together.
 const STREAMS_MAX: usize = 4096;
@@ -25,10 +27,11 @@ const STREAMS_MAX: usize = 4096;
 const STREAMS_OPENED_MAX: usize = 1900;
 /// Streams of the peer that are open at once; a further one is reset.
 const STREAMS_ACCEPTED_MAX: usize = 2000;
+/// Bytes by which the windows of a connection's streams may grow together, beyond the 256 KiB that each begins with.
+/// A stream moves one window per round trip, and yamux doubles the window of one whose reader keeps up.
+const WINDOW_GROWTH_BYTES_MAX: usize = 16 << 20;
 /// Bytes of a frame of yamux: room for the largest batch of a stream.
 const FRAME_BYTES_MAX: usize = super::wire::BATCH_BYTES_MAX + 64;
-/// yamux writes a header and its frame apart. Up to this size they share a record of TLS, and a packet.
-const SMALL_FRAME_BYTES: usize = 4 * 1024;
 /// Requests for a stream that wait for the task.
 const REQUESTS_MAX: usize = 64;
 /// A connection without streams for this long, at least, is closed.
@@ -37,7 +40,7 @@ const IDLE_CHECK: Duration = Duration::from_secs(120);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Request = oneshot::Sender<yamux::Stream>;
-type Connection<T> = yamux::Connection<Compat<BufWriter<T>>>;
+type Connection<T> = yamux::Connection<Compat<Cork<T>>>;
 
 /// A handle to a connection.
 #[derive(Clone)]
@@ -69,6 +72,8 @@ impl Link {
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let mut config = yamux::Config::default();
+        let windows = STREAMS_MAX * yamux::DEFAULT_CREDIT as usize + WINDOW_GROWTH_BYTES_MAX;
+        config.set_max_connection_receive_window(Some(windows));
         config.set_max_num_streams(STREAMS_MAX).set_split_send_size(FRAME_BYTES_MAX);
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let link = Self {
@@ -77,11 +82,7 @@ impl Link {
             active: Arc::default(),
         };
         let driver = Driver {
-            connection: yamux::Connection::new(
-                BufWriter::with_capacity(SMALL_FRAME_BYTES, socket).compat(),
-                config,
-                mode,
-            ),
+            connection: yamux::Connection::new(Cork::new(socket).compat(), config, mode),
             requests,
             waiting: None,
             abandoned: false,
@@ -228,5 +229,31 @@ impl AsyncWrite for LinkStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_window_of_a_stream_grows_on_a_long_path() {
+        let ((near, far), stop) = (tokio::io::duplex(64 << 10), CancellationToken::new());
+        let (streams, mut accepted) = mpsc::channel(1);
+        let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), stop.clone());
+        // The first ping waits for the other side, and gives the time of a round trip.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        let near = Link::start(near, Mode::Client, drop, stop);
+        let (mut stream, bulk) = (near.open().await.unwrap(), vec![0; 16 << 20]);
+        let read = async {
+            let mut stream = accepted.recv().await.unwrap();
+            stream.read_exact(&mut bulk.clone()).await.map(|_| stream)
+        };
+        let ((), _unread) = tokio::try_join!(stream.write_all(&bulk), read).unwrap();
+
+        let ahead = stream.write_all(&bulk[..2 * yamux::DEFAULT_CREDIT as usize]);
+        tokio::time::timeout(Duration::from_secs(20), ahead).await.expect("no more credit").unwrap();
     }
 }

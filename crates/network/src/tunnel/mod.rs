@@ -3,6 +3,7 @@
 //! (`path`), and is closed when long unused. A peer proves to be the node
 //! of its name. What it may do with the streams that it opens is decided by the fabric.
 
+mod cork;
 mod datagrams;
 mod link;
 mod path;
