@@ -97,8 +97,9 @@ struct Note {
 /// Records events in the name of one component. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
-    warnings: mpsc::Sender<Note>,
-    others: mpsc::Sender<Note>,
+    /// Notes are boxed, since an empty channel has room for 32 items and a cluster has seventy channels.
+    warnings: mpsc::Sender<Box<Note>>,
+    others: mpsc::Sender<Box<Note>>,
     counters: Arc<Counters>,
     instance: Arc<str>,
     clock: Clock,
@@ -164,7 +165,7 @@ impl Recorder {
             Type::Warning => &self.warnings,
             Type::Normal => &self.others,
         };
-        if queue.try_send(note).is_err() {
+        if queue.try_send(Box::new(note)).is_err() {
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -178,8 +179,8 @@ impl Recorder {
 
 /// What waits to be written.
 struct Queue {
-    warnings: mpsc::Receiver<Note>,
-    others: mpsc::Receiver<Note>,
+    warnings: mpsc::Receiver<Box<Note>>,
+    others: mpsc::Receiver<Box<Note>>,
 }
 
 impl Queue {
@@ -187,15 +188,15 @@ impl Queue {
     async fn next(&mut self) -> Option<Note> {
         tokio::select! {
             biased;
-            Some(note) = self.warnings.recv() => Some(note),
-            Some(note) = self.others.recv() => Some(note),
+            Some(note) = self.warnings.recv() => Some(*note),
+            Some(note) = self.others.recv() => Some(*note),
             else => None,
         }
     }
 
     /// The next note, if one is there.
     fn waiting(&mut self) -> Option<Note> {
-        self.warnings.try_recv().or_else(|_| self.others.try_recv()).ok()
+        self.warnings.try_recv().or_else(|_| self.others.try_recv()).ok().map(|note| *note)
     }
 }
 
