@@ -16,8 +16,9 @@ use wasmtime::{
 };
 
 /// Instances that may run at a time, where the system allows the address space (some 4 GiB each, of
-/// 128 TiB) and the memory maps for it. The next one fails to start, and says why.
-const SLOTS: u32 = 10_000;
+/// 128 TiB) and the memory maps for it. The next one fails to start, and says why. A slot's bookkeeping takes
+/// 330 bytes from the start, which counts on a device.
+const SLOTS: u32 = if cfg!(feature = "small-pool") { 1_000 } else { 10_000 };
 /// Memory maps of a slot: its stack and the guard below, and of a running guest's memory what lies before,
 /// in and behind its initial content, and the reserve.
 const MAPS_PER_SLOT: u32 = 6;
