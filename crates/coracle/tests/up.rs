@@ -161,9 +161,7 @@ fn phases_are_told_on_a_terminal_and_nowhere_else() {
     let file = dir.path().join("stderr");
     let mut up = Up::start_telling(File::create(&file).unwrap().into(), own_ip(), dir.path(), &[]);
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
-    // A stop this early may cut off the installing of the Gateway API, which is logged.
-    let logged = std::fs::read_to_string(&file).unwrap();
-    assert!(logged.lines().all(|line| line.contains("store is closed")), "{logged}");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "");
 }
 
 #[test]

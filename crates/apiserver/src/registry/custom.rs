@@ -268,6 +268,8 @@ impl Registry {
             match self.settle_definition(name).await {
                 Ok(true) => return,
                 Ok(false) => {}
+                // The server is stopping.
+                Err(StorageError::Store(coracle_store::Error::Closed)) => return,
                 Err(error) => {
                     tracing::error!(definition = name, %error, "a custom resource definition could not be put into effect");
                     return;
