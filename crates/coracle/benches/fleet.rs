@@ -91,7 +91,7 @@ async fn main() {
     let longest = later.iter().copied().fold(0.0, f64::max);
     println!(
         "the first write, which waits for an election, took {first:.0} ms; later ones: median {:.1} ms, longest {longest:.0} ms",
-        up::median(writes.clone())
+        up::median(later.to_vec())
     );
 }
 
