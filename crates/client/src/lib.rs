@@ -45,6 +45,22 @@ pub fn chain(error: &dyn std::error::Error) -> String {
 pub fn api_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
+        // It calls itself a "ServiceError: client error (Connect)".
+        kube::Error::Service(error) => {
+            let outermost: &dyn std::error::Error = &**error;
+            let cause = std::iter::successors(Some(outermost), |error| error.source()).last();
+            format!("no answer from the API server: {}", cause.unwrap_or(outermost))
+        }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_request_without_an_answer_names_the_first_cause() {
+        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(refused))));
+        assert_eq!(super::api_message(&error), "no answer from the API server: connection refused");
     }
 }
