@@ -174,3 +174,19 @@ fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item =
 fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) -> Option<HeaderValue> {
     HeaderValue::from_bytes(&values.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(separator)).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_outside_ascii_does_not_hide_what_else_connection_names() {
+        let mut headers = HeaderMap::new();
+        headers.insert(CONNECTION, HeaderValue::from_bytes(b"\xff, X-Hop ,host").unwrap());
+        for name in ["x-hop", "host"] {
+            headers.insert(name, HeaderValue::from_static("a"));
+        }
+        remove_hop_by_hop(&mut headers, |_| false);
+        assert_eq!(headers.keys().collect::<Vec<_>>(), [HOST]);
+    }
+}
