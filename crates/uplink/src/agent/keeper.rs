@@ -30,6 +30,7 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(8);
 /// When a master dies, its nodes spread their return over so much time for each of them, up to the maximum. A return
 /// has three handshakes of TLS and five watches, which take a slow master 10 ms: any faster, and its other work waits.
+/// So does a node whose own connection was reset: behind a load balancer it cannot tell the one from the other.
 const SPREAD_PER_UPLINK: Duration = Duration::from_millis(15);
 const SPREAD_MAX: Duration = Duration::from_secs(25);
 /// Seconds until a node that is not at its preferred master tries to go there. The time doubles after each attempt,
