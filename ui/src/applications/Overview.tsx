@@ -1,7 +1,7 @@
 /** The first view: what is broken and why, what runs and where it answers, its traffic, and what is left. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
-import { memo } from "react";
+import { memo, useDeferredValue } from "react";
 import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
 import { type Numbers, useHistory } from "../charts/useHistory";
@@ -20,6 +20,8 @@ export function Overview() {
   const { applications, problems, inventory, loading, error } = survey;
   const numbers = useHistory(["route", "namespace"], namespace);
   const nodeNumbers = useHistory(["node"]);
+  // What lies below the table is drawn after it.
+  const isSettled = useDeferredValue(!loading);
   const actions = (
     <>
       <RangeSelect />
@@ -35,7 +37,7 @@ export function Overview() {
         <>
           {applications.some(({ routes }) => routes.length > 0) && <Traffic numbers={numbers} />}
           <ApplicationTable applications={applications} numbers={numbers} showNamespace={!namespace} />
-          <Usage numbers={numbers} />
+          {isSettled && <Usage numbers={numbers} />}
         </>
       )}
       {!loading && !error && applications.length === 0 && (
@@ -46,7 +48,7 @@ export function Overview() {
           </Empty>
         </Card>
       )}
-      {!loading && inventory.nodes && (
+      {isSettled && inventory.nodes && (
         <Nodes nodes={inventory.nodes} pods={namespace ? undefined : inventory.pods} numbers={nodeNumbers} />
       )}
     </Page>

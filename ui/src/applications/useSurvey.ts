@@ -72,13 +72,15 @@ export function useSurvey(namespace: string): LiveSurvey {
   };
   const now = useNow();
   const { error } = core.pods;
+  // The lists of a page that opens come one by one, and none is worth a survey before the last.
+  const lists = Object.values(inventory).map((list) => (loading ? undefined : list));
   // biome-ignore lint/correctness/useExhaustiveDependencies: the inventory is new at each rendering, its lists are not
   const input = useMemo(
-    () => ({ namespace, inventory, now, loading }),
-    [...Object.values(inventory), namespace, now, loading],
+    () => ({ namespace, inventory: loading ? {} : inventory, now, loading }),
+    [...lists, namespace, now, loading],
   );
   const result = useSliced(input, function* (input) {
-    return { ...input, ...(yield* survey(input.loading ? {} : input.inventory, input.now)) };
+    return { ...input, ...(yield* survey(input.inventory, input.now)) };
   });
   return { ...(result?.namespace === namespace ? result : NOT_YET), error };
 }

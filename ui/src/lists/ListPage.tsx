@@ -1,20 +1,23 @@
 /** The objects of one resource. */
 import { Plus, SearchX } from "lucide-react";
-import { useDeferredValue, useMemo, useState } from "react";
+import { useDeferredValue, useEffect, useMemo, useState } from "react";
 import { Link, useSearchParams } from "wouter";
 import { useCan } from "../api/access";
 import type { DiscoveredResource } from "../api/discovery";
 import { useTable } from "../api/hooks";
 import { listRoute, resourceId } from "../api/resources";
-import { Badge, Empty, ErrorNotice, formatCount, Loading, Page, SearchField, Toggle } from "../components";
+import { Badge, deferred, Empty, ErrorNotice, formatCount, Loading, Page, SearchField, Toggle } from "../components";
 import { useNamespace } from "../session/namespace";
 import { iconOf } from "../shell/navigation";
 import { filterRows, pluralTitle, shownColumns } from "./columns";
-import { ResourceTable } from "./ResourceTable";
 import { WithResource } from "./WithResource";
+
+/** Its virtual scrolling would be a seventh of the first view's code. It is fetched beside the rows. */
+const ResourceTable = deferred(() => import("./ResourceTable"));
 
 /** The route `/r/:id`. */
 export function ListPage({ params }: { params: { id: string } }) {
+  useEffect(ResourceTable.preload, []);
   return <WithResource id={params.id}>{(resource) => <List key={params.id} resource={resource} />}</WithResource>;
 }
 

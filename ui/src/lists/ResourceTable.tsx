@@ -28,7 +28,7 @@ interface ResourceTableProps {
 }
 
 /** A table that scrolls within its parent. The arrow keys, Page Up, Page Down, Home and End move between rows. */
-export function ResourceTable({ resource, columns: served, rows }: ResourceTableProps) {
+export default function ResourceTable({ resource, columns: served, rows }: ResourceTableProps) {
   const isNarrow = useStore(narrow);
   const columns = useMemo(() => (isNarrow ? statusSecond(served) : served), [served, isNarrow]);
   const [order, setOrder] = useState<Order>({ column: "", descending: false });

@@ -10,7 +10,7 @@ import { ObjectCharts } from "../charts/ObjectCharts";
 import { Age, Card, ErrorNotice, Facts, Notice, SimpleTable, Status, type Tone } from "../components";
 import type { Pod } from "../diagnosis/objects";
 import { shownColumns } from "../lists/columns";
-import { Cell, ResourceTable } from "../lists/ResourceTable";
+import ResourceTable, { Cell } from "../lists/ResourceTable";
 import { Modules } from "../wasm/Modules";
 import { Containers } from "./Containers";
 import { Data, LongText } from "./Data";
