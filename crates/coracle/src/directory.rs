@@ -1,5 +1,5 @@
 //! Where the pods of each node are, as masters tell it to agents through their uplinks. A node's line is
-//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS]`; further words are ignored.
+//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, with one blank after each; further words are ignored.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
             let node = services::node(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
             let name = change.object().metadata.name.as_deref().unwrap_or_default();
             hub.publish(name, node.as_ref().map(line));
-            if is_revoked(&change) {
+            if is_gone(&change) {
                 hub.disconnect(name);
             }
         };
@@ -41,7 +41,7 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
 }
 
 /// Whether the Node that had this name is gone, or on its way out. Its uplink has to prove itself anew.
-fn is_revoked(change: &Change<core::Node>) -> bool {
+fn is_gone(change: &Change<core::Node>) -> bool {
     let now = &change.object().metadata;
     let is_another = change.old().is_some_and(|old| old.metadata.uid != now.uid);
     matches!(change, Change::Deleted(_)) || now.deletion_timestamp.is_some() || is_another
@@ -88,14 +88,15 @@ fn line(node: &Node) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
     // A node writes this itself, and all others get it.
     let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
-    format!("{} {} {}", node.name, cidrs.join(","), address.unwrap_or_default())
+    format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
 }
 
 fn parse(line: &str) -> Option<Node> {
     let mut words = line.split(' ');
     let name = words.next()?.to_owned();
     let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
-    Some(Node { name, pod_cidrs, tunnel_address: words.next().unwrap_or_default().to_owned() })
+    let mut word = || words.next().unwrap_or_default().to_owned();
+    Some(Node { name, pod_cidrs, tunnel_address: word(), uid_prefix: word() })
 }
 
 #[cfg(test)]
@@ -104,10 +105,11 @@ mod tests {
 
     #[test]
     fn lines_keep_their_form() {
-        for text in ["a 10.128.0.0/18 ", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000"] {
+        for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
             assert_eq!(line(&parse(text).unwrap()), text);
         }
-        assert_eq!(parse("a 10.128.0.0/18 192.0.2.1:1 later").unwrap().tunnel_address, "192.0.2.1:1");
+        assert_eq!(parse("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap().uid_prefix, "0f");
+        assert_eq!(parse("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");
         assert_eq!([parse("a"), parse("a nowhere")], [None, None]);
     }
 }

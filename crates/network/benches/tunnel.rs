@@ -143,7 +143,12 @@ async fn pods(pki: &Pki, master: Option<SocketAddr>) -> Vec<PodNet> {
         fabric.set_pod_cidr(cidr.parse().unwrap());
         tokio::spawn(fabric.clone().run(CancellationToken::new()));
         let tunnel_address = fabric.tunnel_address().map(|at| at.to_string()).unwrap_or_default();
-        nodes.push(Node { name: name.to_owned(), pod_cidrs: vec![cidr.to_owned()], tunnel_address });
+        nodes.push(Node {
+            name: name.to_owned(),
+            pod_cidrs: vec![cidr.to_owned()],
+            tunnel_address,
+            ..Node::default()
+        });
         fabrics.push(fabric);
     }
     let request = SyncRequest { generation: 1, nodes, ..SyncRequest::default() };

@@ -65,6 +65,8 @@ pub(crate) struct NodeRoute {
     pub(crate) name: String,
     /// `host:port` of its tunnel; empty where it has none.
     pub(crate) tunnel_address: String,
+    /// How the uid of its Node begins; empty where that is not known.
+    pub(crate) uid_prefix: String,
 }
 
 impl Routes {
@@ -331,8 +333,11 @@ impl Routes {
     }
 
     fn add_node(&mut self, node: &wire::Node) -> Result<(), Error> {
-        let route =
-            Arc::new(NodeRoute { name: node.name.clone(), tunnel_address: node.tunnel_address.clone() });
+        let route = Arc::new(NodeRoute {
+            name: node.name.clone(),
+            tunnel_address: node.tunnel_address.clone(),
+            uid_prefix: node.uid_prefix.clone(),
+        });
         self.nodes_by_name.insert(node.name.clone(), Arc::clone(&route));
         for text in &node.pod_cidrs {
             let range = range(text)?;
@@ -481,12 +486,13 @@ mod tests {
                 wire::Node {
                     name: "a".into(),
                     pod_cidrs: vec!["10.128.0.0/18".into()],
-                    tunnel_address: String::new(),
+                    ..wire::Node::default()
                 },
                 wire::Node {
                     name: "b".into(),
                     pod_cidrs: vec!["10.128.64.0/18".into()],
                     tunnel_address: "127.0.0.2:4000".into(),
+                    ..wire::Node::default()
                 },
             ],
             host_routes: vec![wire::HostRoute {

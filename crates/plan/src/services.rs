@@ -127,6 +127,9 @@ pub struct Endpoint {
     pub terminating: bool,
 }
 
+/// Every device is sent this much of each Node's uid. Uids are random, and none is a node's own choice.
+const UID_PREFIX_CHARS: usize = 8;
+
 /// A node that has pod addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
@@ -136,6 +139,8 @@ pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
     /// `host:port` of its tunnel; empty when it has none.
     pub tunnel_address: String,
+    /// Enough of the Node's uid to tell it from earlier ones of its name, whose certificates have theirs.
+    pub uid_prefix: String,
 }
 
 /// A fabric address that leads to a socket of the host network.
@@ -376,6 +381,7 @@ pub fn node(object: &core::Node) -> Option<Node> {
         name: object.metadata.name.clone()?,
         pod_cidrs,
         tunnel_address: annotations.and_then(|all| all.get(TUNNEL_ADDRESS)).cloned().unwrap_or_default(),
+        uid_prefix: object.metadata.uid.iter().flat_map(|uid| uid.chars()).take(UID_PREFIX_CHARS).collect(),
     })
 }
 
@@ -628,6 +634,10 @@ mod tests {
         let mut beat = far.clone();
         beat.status = Some(core::NodeStatus::default());
         assert!(!node_matters(&far, &beat));
+        let mut successor = far.clone();
+        successor.metadata.uid = Some("0f3c9a1e-7b52-4d6e-9a44-1c2d3e4f5a6b".to_owned());
+        assert!(node_matters(&far, &successor));
+        assert_eq!(node(&successor).unwrap().uid_prefix, "0f3c9a1e");
         beat.metadata.annotations = None;
         assert!(node_matters(&far, &beat));
     }

@@ -86,6 +86,7 @@ fn node(node: &Node) -> wire::Node {
         name: node.name.clone(),
         pod_cidrs: node.pod_cidrs.iter().map(ToString::to_string).collect(),
         tunnel_address: node.tunnel_address.clone(),
+        uid_prefix: node.uid_prefix.clone(),
     }
 }
 

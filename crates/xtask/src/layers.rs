@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-images", &["coracle-pki", "coracle-uplink"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
     ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
-    ("coracle-network", &["coracle-cri", "coracle-uplink"]),
+    ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink"]),
     ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-uplink"]),
     (
         "coracle-apiserver",

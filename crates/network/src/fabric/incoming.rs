@@ -13,13 +13,15 @@ use crate::datagram::Datagram;
 use crate::error::Error;
 use crate::pod::Pod;
 use crate::stream::{Io, Stream};
-use crate::tunnel::{DATAGRAMS, HANDSHAKE_TIMEOUT, Header, LinkStream, Verdict, read_datagram, splice};
+use crate::tunnel::{
+    DATAGRAMS, HANDSHAKE_TIMEOUT, Header, Identity, LinkStream, Verdict, read_datagram, splice,
+};
 
 /// How long a stream of a node that is not known waits for a sync that tells of it: it may just have joined.
 const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
-pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<str>, mut stream: LinkStream) {
+pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream: LinkStream) {
     let begun = async {
         match stream.read_u8().await? {
             DATAGRAMS => Ok(None),
@@ -29,7 +31,7 @@ pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<str>, mut stream: Lin
     let header = match tokio::time::timeout(HANDSHAKE_TIMEOUT, begun).await {
         Ok(Ok(Some(header))) => header,
         Ok(Ok(None)) => return receive_datagrams(fabric, &peer, stream).await,
-        _ => return debug!(%peer, "a stream without a header"),
+        _ => return debug!(peer = peer.name, "a stream without a header"),
     };
     let Some(inner) = fabric.upgrade() else { return };
     let outcome = deliver(&Fabric { inner }, &peer, &header).await;
@@ -46,7 +48,7 @@ pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<str>, mut stream: Lin
     match outcome {
         Ok(local) => splice(local, stream).await,
         Err(error) => {
-            debug!(%peer, %error, "a stream was refused");
+            debug!(peer = peer.name, %error, "a stream was refused");
             // The verdict must arrive before the stream is reset.
             let mut end = [0];
             let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read(&mut end)).await;
@@ -55,7 +57,7 @@ pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<str>, mut stream: Lin
 }
 
 /// Hands on what a peer sends.
-async fn receive_datagrams(fabric: Weak<Inner>, peer: &str, mut stream: LinkStream) {
+async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: LinkStream) {
     while let Ok((header, bytes)) = read_datagram(&mut stream).await {
         let Some(inner) = fabric.upgrade() else { return };
         let fabric = Fabric { inner };
@@ -65,18 +67,18 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &str, mut stream: LinkStre
             fabric.deliver_datagram(&pod, Speaker::Elsewhere(header.speaker()), datagram, at)
         });
         if let Err(error) = arrived {
-            debug!(%peer, %error, "a datagram is lost");
+            debug!(peer = peer.name, %error, "a datagram is lost");
         }
     }
 }
 
-async fn deliver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Stream, Error> {
+async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Stream, Error> {
     let Header { source, destination: to, .. } = *header;
-    if fabric.routes().node(peer).is_none() {
+    if !peer.is_in(&fabric.routes()) {
         let mut syncs = fabric.inner.syncs.subscribe();
         // Whether it came is seen below.
         let _ = tokio::time::timeout(JOIN_GRACE, async {
-            syncs.wait_for(|_| fabric.routes().node(peer).is_some()).await.is_ok()
+            syncs.wait_for(|_| peer.is_in(&fabric.routes())).await.is_ok()
         })
         .await;
     }
@@ -88,16 +90,15 @@ async fn deliver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Stream,
 }
 
 /// The pod of this node that something is for, which must come from the peer's.
-fn receiver(fabric: &Fabric, peer: &str, header: &Header) -> Result<Arc<Pod>, Error> {
+fn receiver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
-    // Its certificate outlives its Node, and so may a direct tunnel.
-    if routes.node(peer).is_none() {
+    if !peer.is_in(&routes) {
         return Err(Error::AccessDenied { to, why: "the peer is no node of this cluster" });
     }
     let is_others = |address: IpAddr| {
         let owner = routes.node_of(&address);
-        owner.is_some_and(|owner| owner.name != peer) || fabric.local_pod(address).is_some()
+        owner.is_some_and(|owner| owner.name != peer.name) || fabric.local_pod(address).is_some()
     };
     // What comes from there a guest takes for its own pod's.
     let is_inside = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
@@ -126,8 +127,10 @@ mod tests {
         let nodes = nodes.map(|(name, cidr)| Node {
             name: name.to_owned(),
             pod_cidrs: vec![cidr.to_owned()],
+            uid_prefix: "b0".to_owned(),
             ..Node::default()
         });
+        let peer = |name: &str, uid: &str| Identity { name: name.to_owned(), uid: Some(uid.to_owned()) };
         fabric.sync(&SyncRequest { generation: 1, nodes: nodes.into(), ..SyncRequest::default() }).unwrap();
         for (source, client, is_believed) in [
             ("10.128.64.2:1", None, true),
@@ -142,12 +145,12 @@ mod tests {
                 destination: SocketAddr::new(pod.ip(), 80),
                 client: client.map(|client| client.parse().unwrap()),
             };
-            let found = receiver(&fabric, "node-b", &header);
+            let found = receiver(&fabric, &peer("node-b", "b0-1"), &header);
             assert_eq!(found.is_ok(), is_believed, "{source} {client:?}");
-            assert!(
-                receiver(&fabric, "deleted", &Header { source: "192.0.2.7:1".parse().unwrap(), ..header })
-                    .is_err()
-            );
+            for revoked in [peer("deleted", "b0-1"), peer("node-b", "a7-1")] {
+                let header = Header { source: "192.0.2.7:1".parse().unwrap(), ..header };
+                assert!(receiver(&fabric, &revoked, &header).is_err());
+            }
         }
     }
 }

@@ -48,6 +48,7 @@ pub(crate) struct Link {
     requests: mpsc::Sender<Request>,
     places: Arc<Semaphore>,
     active: Arc<AtomicUsize>,
+    stop: CancellationToken,
 }
 
 /// A stream of a connection.
@@ -66,7 +67,7 @@ impl Link {
         socket: T,
         mode: Mode,
         accept: impl Fn(LinkStream) + Send + 'static,
-        stop: CancellationToken,
+        stop: &CancellationToken,
     ) -> Self
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -80,6 +81,7 @@ impl Link {
             requests: sender,
             places: Arc::new(Semaphore::new(STREAMS_OPENED_MAX)),
             active: Arc::default(),
+            stop: stop.child_token(),
         };
         let driver = Driver {
             connection: yamux::Connection::new(Cork::new(socket).compat(), config, mode),
@@ -90,13 +92,18 @@ impl Link {
             used: true,
             active: Arc::clone(&link.active),
         };
-        tokio::spawn(driver.run(accept, stop));
+        tokio::spawn(driver.run(accept, link.stop.clone()));
         link
     }
 
     /// Whether no stream can be opened any more.
     pub(crate) fn is_closed(&self) -> bool {
-        self.requests.is_closed()
+        self.requests.is_closed() || self.stop.is_cancelled()
+    }
+
+    /// Ends the connection and all of its streams.
+    pub(crate) fn close(&self) {
+        self.stop.cancel();
     }
 
     /// Opens a stream; `None` when the connection has closed.
@@ -242,10 +249,10 @@ mod tests {
     async fn the_window_of_a_stream_grows_on_a_long_path() {
         let ((near, far), stop) = (tokio::io::duplex(64 << 10), CancellationToken::new());
         let (streams, mut accepted) = mpsc::channel(1);
-        let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), stop.clone());
+        let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), &stop);
         // The first ping waits for the other side, and gives the time of a round trip.
         tokio::time::sleep(Duration::from_millis(300)).await;
-        let near = Link::start(near, Mode::Client, drop, stop);
+        let near = Link::start(near, Mode::Client, drop, &stop);
         let (mut stream, bulk) = (near.open().await.unwrap(), vec![0; 16 << 20]);
         let read = async {
             let mut stream = accepted.recv().await.unwrap();

@@ -1,10 +1,11 @@
 //! Tunnels between nodes: one mutual-TLS connection per peer carries the streams between
 //! the pods of both, whoever dialled it. It goes straight to the peer or through the masters
-//! (`path`), and is closed when long unused. A peer proves to be the node
-//! of its name. What it may do with the streams that it opens is decided by the fabric.
+//! (`path`), and is closed when long unused. A peer proves which node it is
+//! (`identity`). What it may do with the streams that it opens is decided by the fabric.
 
 mod cork;
 mod datagrams;
+mod identity;
 mod link;
 mod path;
 mod wire;
@@ -27,6 +28,8 @@ use tracing::warn;
 
 use self::datagrams::Parcel;
 pub(crate) use self::datagrams::{DATAGRAMS, read_datagram};
+pub(crate) use self::identity::Identity;
+use self::link::Link;
 pub(crate) use self::link::LinkStream;
 use self::path::{Path, Peer};
 pub(crate) use self::wire::{Header, Verdict, splice};
@@ -73,8 +76,8 @@ impl fmt::Debug for TunnelConfig {
     }
 }
 
-/// What is done with a stream that a peer opened, whose name comes with it.
-type Receive = dyn Fn(Arc<str>, LinkStream) + Send + Sync;
+/// What is done with a stream that a peer opened, whose identity comes with it.
+type Receive = dyn Fn(Arc<Identity>, LinkStream) + Send + Sync;
 
 /// This node's end of all tunnels.
 pub(crate) struct Tunnels {
@@ -86,6 +89,8 @@ pub(crate) struct Tunnels {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     peers: Mutex<HashMap<String, Peer>>,
+    /// All that may be open, whether or not new streams take them.
+    links: Mutex<Vec<(Arc<Identity>, Link)>>,
     /// By node, whoever sends it the datagrams of this one.
     senders: Mutex<HashMap<String, mpsc::Sender<Parcel>>>,
     receive: Arc<Receive>,
@@ -107,7 +112,7 @@ impl Tunnels {
     pub(crate) fn new(
         config: &TunnelConfig,
         listener: Option<(StdTcpListener, SocketAddr)>,
-        receive: impl Fn(Arc<str>, LinkStream) + Send + Sync + 'static,
+        receive: impl Fn(Arc<Identity>, LinkStream) + Send + Sync + 'static,
         stop: CancellationToken,
     ) -> Self {
         Self {
@@ -118,6 +123,7 @@ impl Tunnels {
             acceptor: TlsAcceptor::from(Arc::clone(&config.server)),
             connector: TlsConnector::from(Arc::clone(&config.client)),
             peers: Mutex::default(),
+            links: Mutex::default(),
             senders: Mutex::default(),
             receive: Arc::new(receive),
             stop,
@@ -132,9 +138,15 @@ impl Tunnels {
         self.uplink.as_ref()
     }
 
-    /// Takes new routes, and drops what is known of nodes that are no longer in the cluster.
+    /// Takes new routes, closes the tunnels of nodes that are no longer in the cluster, and drops what is known of them.
     pub(crate) fn follow(&self, routes: &Arc<Routes>) {
-        self.routes.store(Arc::clone(routes));
+        let links = self.links.lock();
+        let before = self.routes.swap(Arc::clone(routes));
+        // One that neither know may just have joined.
+        let is_gone =
+            |peer: &Identity| peer.is_replaced_in(routes) || (peer.is_in(&before) && !peer.is_in(routes));
+        links.iter().filter(|(peer, _)| is_gone(peer)).for_each(|(_, link)| link.close());
+        drop(links);
         self.peers.lock().retain(|name, _| routes.node(name).is_some());
         self.senders.lock().retain(|name, _| routes.node(name).is_some());
     }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_uplink::{BoxIo, Port};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::identity::Identity;
 use super::link::{Link, Mode};
 use super::{HANDSHAKE_TIMEOUT, Tunnels, tuned};
 use crate::routes::NodeRoute;
@@ -33,8 +33,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// with the reason of the last dial.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// What the common name of a node's certificate begins with.
-const NODE_NAME_PREFIX: &str = "system:node:";
 
 /// The way of a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,13 +105,14 @@ impl Tunnels {
     pub(super) async fn admit(self: Arc<Self>, socket: BoxIo, path: Path, _turn: OwnedSemaphorePermit) {
         let admitted = within(path, async {
             let socket = self.acceptor.accept(socket).await?;
-            Ok((node_name(socket.get_ref().1.peer_certificates())?, socket))
+            Ok((Identity::of(socket.get_ref().1.peer_certificates())?, socket))
         });
-        let (name, socket) = match admitted.await {
+        let (identity, socket) = match admitted.await {
             Ok(admitted) => admitted,
             Err(error) => return warn!(?path, %error, "tunnel refused"),
         };
-        self.adopt(&name, Box::new(socket), Mode::Server, path);
+        let name = identity.name.clone();
+        self.adopt(identity, Box::new(socket), Mode::Server, path);
         if let Some(node) = self.routes.load().node(&name) {
             self.dial_if_due(&self.peer(&name), node);
         }
@@ -168,7 +167,7 @@ impl Tunnels {
                 return Err(format!("node {name} advertises no tunnel address"));
             }
             let dialled = within(Path::Direct, async {
-                self.handshake(name, tuned(TcpStream::connect(address).await?), Path::Direct).await
+                self.handshake(node, tuned(TcpStream::connect(address).await?), Path::Direct).await
             });
             dialled.await.map_err(|error| format!("cannot reach node {name} at {address}: {error}"))
         };
@@ -183,7 +182,7 @@ impl Tunnels {
             }
             let dialled = within(Path::Relayed, async {
                 let stream = uplink.open(name, Port::Network).await.map_err(io::Error::other)?;
-                self.handshake(name, stream, Path::Relayed).await
+                self.handshake(node, stream, Path::Relayed).await
             });
             Some(dialled.await)
         };
@@ -194,25 +193,36 @@ impl Tunnels {
         }
     }
 
-    async fn handshake(&self, name: &str, socket: BoxIo, path: Path) -> io::Result<()> {
-        let server_name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    async fn handshake(&self, node: &NodeRoute, socket: BoxIo, path: Path) -> io::Result<()> {
+        let server_name = ServerName::try_from(node.name.clone()).map_err(io::Error::other)?;
         let socket = self.connector.connect(server_name, socket).await?;
-        let peer = node_name(socket.get_ref().1.peer_certificates())?;
-        if peer != name {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("it is node {peer}")));
+        let identity = Identity::of(socket.get_ref().1.peer_certificates())?;
+        if !identity.is(node) {
+            let why = format!("its certificate is that of another node, named {}", identity.name);
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        self.adopt(name, Box::new(socket), Mode::Client, path);
+        self.adopt(identity, Box::new(socket), Mode::Client, path);
         Ok(())
     }
 
     /// Serves a connection, and opens further streams on it unless there is a better one. Among equals the newer
     /// is better: a peer that dials again knows that the older is dead.
-    fn adopt(&self, name: &str, socket: BoxIo, mode: Mode, path: Path) {
-        debug!(peer = name, ?path, "a tunnel is open");
-        let (receive, from) = (Arc::clone(&self.receive), Arc::<str>::from(name));
-        let link =
-            Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), self.stop.clone());
-        self.peer(name).send_modify(|state| {
+    fn adopt(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
+        debug!(peer = identity.name, ?path, "a tunnel is open");
+        let identity = Arc::new(identity);
+        let (receive, from) = (Arc::clone(&self.receive), Arc::clone(&identity));
+        let link = Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), &self.stop);
+        {
+            // Under the lock that new routes come by: either they find the link, or it finds them.
+            let mut links = self.links.lock();
+            links.retain(|(_, link)| !link.is_closed());
+            links.push((Arc::clone(&identity), link.clone()));
+            // It may be the routes that are out of date, so its streams wait for the next ones.
+            if identity.is_replaced_in(&self.routes.load()) {
+                return;
+            }
+        }
+        self.peer(&identity.name).send_modify(|state| {
             if path == Path::Direct || !matches!(state.live(), Some((_, Path::Direct))) {
                 state.link = Some((link, path));
             }
@@ -224,19 +234,4 @@ impl Tunnels {
 async fn within<T>(path: Path, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let limit = if path == Path::Direct { HANDSHAKE_TIMEOUT } else { RELAYED_HANDSHAKE_TIMEOUT };
     timeout(limit, handshake).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-}
-
-/// The node that a verified certificate speaks for.
-fn node_name(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<String> {
-    let denied = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
-    let certificate = certificates.and_then(<[_]>::first);
-    let certificate = certificate.ok_or_else(|| denied("the peer presented no certificate".to_owned()))?;
-    let (_, certificate) = X509Certificate::from_der(certificate)
-        .map_err(|_| denied("the peer's certificate does not parse".to_owned()))?;
-    let mut names = certificate.subject().iter_common_name();
-    let name = names.next().and_then(|name| name.as_str().ok()).unwrap_or_default();
-    match name.strip_prefix(NODE_NAME_PREFIX) {
-        Some(node) if !node.is_empty() => Ok(node.to_owned()),
-        _ => Err(denied(format!("the peer is {name:?}, not a node"))),
-    }
 }

@@ -45,6 +45,7 @@ async fn a_service_answers_from_its_own_address() {
         name: "node-b".to_owned(),
         pod_cidrs: vec!["10.128.64.0/18".to_owned()],
         tunnel_address: "127.0.0.1:1".to_owned(),
+        ..Node::default()
     };
     let endpoints = servers.iter().map(|server| endpoint((server.ip(), 5353).into())).collect();
     let request = SyncRequest {

@@ -27,10 +27,14 @@ fn authority() -> Ca {
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn issue(ca: &Ca, common_name: &str, dns: &str) -> Identity {
+/// A `subject` is a common name, and after a slash the uid of a Node.
+fn issue(ca: &Ca, subject: &str, dns: &str) -> Identity {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![dns.to_owned()]).unwrap();
-    params.distinguished_name.push(DnType::CommonName, common_name);
+    let types = [DnType::CommonName, DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2])];
+    for (of_type, value) in types.into_iter().zip(subject.split('/')) {
+        params.distinguished_name.push(of_type, value);
+    }
     let certificate = params.signed_by(&key, ca).unwrap();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
     (vec![certificate.der().clone()], key)
@@ -55,9 +59,9 @@ fn client_config(ca: &Ca, (chain, key): Identity) -> rustls::ClientConfig {
         .unwrap()
 }
 
-fn tunnel(ca: &Ca, common_name: &str, dns: &str) -> TunnelConfig {
+fn tunnel(ca: &Ca, subject: &str, dns: &str) -> TunnelConfig {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca), provider());
-    let (chain, key) = issue(ca, common_name, dns);
+    let (chain, key) = issue(ca, subject, dns);
     let server = rustls::ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -105,6 +109,7 @@ fn request(generation: u64, nodes: &[&TestNode]) -> SyncRequest {
                 name: node.name.to_owned(),
                 pod_cidrs: vec![node.cidr.to_owned()],
                 tunnel_address: node.fabric.tunnel_address().map(|at| at.to_string()).unwrap_or_default(),
+                ..Node::default()
             })
             .collect(),
         ..SyncRequest::default()
@@ -320,6 +325,39 @@ async fn only_the_node_of_that_name_is_dialled() {
     let _listener = other.pod.listen(None, 80).unwrap();
     let refused = a.pod.connect((other.pod.ip(), 80).into()).await;
     assert!(matches!(refused, Err(Error::Unreachable { .. })), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_deleted_nodes_key_does_not_pass_for_the_next_node_of_its_name() {
+    let ca = authority();
+    let a = node(&ca, "node-a", "10.128.0.0/18");
+    let device = |uid| node_as(tunnel(&ca, &format!("system:node:b/{uid}"), "b"), "b", "10.128.64.0/18");
+    let (stolen, successor) = (device("01d-1"), device("2e3-1"));
+    let tell = |generation, at: &TestNode, uid_prefix: &str| {
+        let mut request = request(generation, &[&a, at]);
+        request.nodes[1].uid_prefix = uid_prefix.to_owned();
+        a.fabric.sync(&request).unwrap();
+        at.fabric.sync(&request).unwrap();
+    };
+    let (to_a, to_b) = (SocketAddr::new(a.pod.ip(), 80), SocketAddr::new(successor.pod.ip(), 80));
+    let mut listener = a.pod.listen(None, 80).unwrap();
+    let _listeners = [&stolen, &successor].map(|device| device.pod.listen(None, 80).unwrap());
+    tell(1, &stolen, "01d");
+    let mut open = stolen.pod.connect(to_a).await.unwrap();
+    let _accepted = listener.accept().await.unwrap();
+
+    // What it had open ends, and it is not taken for the node even at that node's address.
+    tell(2, &stolen, "2e3");
+    assert!(open.read(&mut [0]).await.is_err());
+    let refused = a.pod.connect(to_b).await;
+    assert!(matches!(refused, Err(Error::Unreachable { .. })), "{refused:?}");
+
+    // Nor does a tunnel that it dials take the place of the successor's.
+    tell(3, &successor, "2e3");
+    let _first = a.pod.connect(to_b).await.unwrap();
+    assert!(stolen.pod.connect(to_a).await.is_err());
+    drop(successor);
+    assert!(a.pod.connect(to_b).await.is_err());
 }
 
 #[tokio::test]
