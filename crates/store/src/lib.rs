@@ -61,9 +61,9 @@
 //! | promise | tested by |
 //! |---|---|
 //! | An acknowledged write survives `kill -9`, at its revision; no revision is given twice. | `tests/crash.rs` |
-//! | One transaction is one revision; what is refused changes nothing; etcd's order of conditions, reads and writes. | [`conformance`](#the-suite), `mvcc::model` |
+//! | One transaction is one revision; what is refused changes nothing; etcd's order of conditions, reads and writes. | `tests/suite`, `mvcc::model` |
 //! | A read at a revision that is not compacted sees exactly that revision. | `mvcc::model` |
-//! | A watch reports every change once, in order, from any revision that is not compacted. | `conformance::watch`, `mvcc::model` |
+//! | A watch reports every change once, in order, from any revision that is not compacted. | `tests/suite/watch.rs`, `mvcc::model` |
 //! | A slow watcher is told so and dropped; it delays nobody and holds a bounded queue. | `tests/embedded.rs` |
 //! | A lease never runs out early, not even over a restart; it ends with one revision for all its keys. | `lessor`, `tests/embedded.rs` |
 //! | The log store and state machine are what openraft expects. | `state_machine` |
@@ -83,17 +83,14 @@
 //! | Beyond the quota writes are refused; reads, deletions and compactions are not. | `tests/etcdctl.rs` |
 //! | A snapshot is whole or refused; a store restored from it holds the same. | `mvcc::snapshot`, `tests/etcdctl.rs` |
 //! | etcd's tool works, with etcd's messages. | `tests/etcdctl.rs`, `tests/api.rs` |
-//! | Bad input is an error, never a panic, and takes bounded memory. | `tests/api.rs`, `tests/fuzz.rs` |
+//! | Bad input is an error, never a panic, and takes bounded memory. | `tests/api.rs`, `fuzz::tests` |
 //! | A slow client of the API misses nothing, and what waits for it is bounded. | `tests/api.rs` |
 //! | Over an external etcd: a watch survives lost connections and members without gap or repetition, a gap by compaction is told, a write whose outcome is unknown is not sent again. | `tests/external.rs`, `external::pool` |
 //!
 //! An ephemeral store ([`Storage::Memory`]) promises all but what a restart
 //! would show.
 //!
-//! ## The suite
-//!
-//! With the feature `conformance`, the module of that name is the test suite that every
-//! engine behind [`Kv`] must pass.
+//! `tests/suite` is what every engine behind [`Kv`] must pass.
 //!
 //! # The data directory
 //!
@@ -204,15 +201,13 @@ mod check;
 pub mod clock;
 mod codec;
 mod command;
-#[cfg(feature = "conformance")]
-pub mod conformance;
 mod datadir;
 mod db;
 mod embedded;
 pub mod etcd;
 mod external;
 mod fault;
-#[cfg(feature = "fuzz")]
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod kv;
 mod lessor;

@@ -1,13 +1,12 @@
 //! The embedded engine passes the suite that all engines must pass.
 #![allow(clippy::unwrap_used)]
 
+mod suite;
+
 use std::{path::PathBuf, sync::Arc};
 
-use coracle_store::{
-    Embedded, EmbeddedConfig,
-    clock::ManualClock,
-    conformance::{CASES, Subject},
-};
+use coracle_store::{Embedded, EmbeddedConfig, clock::ManualClock};
+use suite::{CASES, Subject};
 
 async fn run(dir: Option<PathBuf>) {
     let clock = ManualClock::default();

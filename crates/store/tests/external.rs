@@ -4,6 +4,7 @@
 
 #[path = "support/etcd.rs"]
 mod etcd;
+mod suite;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -11,13 +12,13 @@ use coracle_store::{
     Embedded, EmbeddedConfig, Error, External, ExternalConfig, ExternalError, KeyRange, Kv, Op, PutRequest,
     RangeRequest, Tracking, TxnRequest, WatchMessage, WatchRequest, WatchStream,
     clock::ManualClock,
-    conformance::{CASES, Subject},
     etcd::{Config, Server},
 };
 use etcd::{Etcd, TlsFiles};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
+use suite::{CASES, Subject};
 use tokio_util::sync::CancellationToken;
 
 /// Longest time that a test waits for what must come.

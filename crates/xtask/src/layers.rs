@@ -97,6 +97,7 @@ struct Package {
 struct Dependency {
     name: String,
     kind: Option<String>,
+    features: Vec<String>,
 }
 
 /// Checks every crate's dependencies against the table above.
@@ -105,7 +106,8 @@ struct Dependency {
 /// Lists every edge that points the wrong way.
 pub fn check(root: &Path) -> Result<()> {
     let graph = graph(root)?;
-    let complaints = judge(&graph);
+    let mut complaints = judge(&graph);
+    complaints.extend(features_for_tests(&metadata(root)?));
     if !complaints.is_empty() {
         bail!("{}", complaints.join("\n"));
     }
@@ -150,6 +152,15 @@ fn judge(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     complaints
 }
 
+/// A feature of our own that only tests ask for has its crate, and all above it, compiled once for the program and
+/// again for the tests.
+fn features_for_tests(metadata: &Metadata) -> impl Iterator<Item = String> {
+    let is_ours = |name: &str| metadata.packages.iter().any(|package| package.name == name);
+    let all = metadata.packages.iter().flat_map(|package| &package.dependencies);
+    all.filter(move |it| it.kind.as_deref() == Some("dev") && is_ours(&it.name) && !it.features.is_empty())
+        .map(|it| format!("tests must not switch on features of {}: it would be compiled twice", it.name))
+}
+
 /// What cargo knows of the workspace.
 ///
 /// # Errors
@@ -180,7 +191,7 @@ fn graph(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
 
 #[cfg(test)]
 mod tests {
-    use super::judge;
+    use super::{features_for_tests, judge};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn graph(edges: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
@@ -204,5 +215,14 @@ mod tests {
     #[test]
     fn a_new_crate_needs_a_place() {
         assert_eq!(judge(&graph(&[("coracle-new", &[])])).len(), 1);
+    }
+
+    #[test]
+    fn tests_take_our_crates_as_the_program_does() {
+        let dependency = |name| serde_json::json!({"name": name, "kind": "dev", "features": ["more"]});
+        let package = serde_json::json!({"id": "a", "name": "a", "dependencies": [dependency("a"), dependency("tokio")]});
+        let metadata =
+            serde_json::json!({"packages": [package], "workspace_members": ["a"], "target_directory": "."});
+        assert_eq!(features_for_tests(&serde_json::from_value(metadata).expect("metadata")).count(), 1);
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod codec;
 pub(crate) mod legacy;
 pub(crate) mod log;
 mod replay;
-#[cfg(feature = "fuzz")]
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) use replay::damaged_log;
 pub(crate) mod runtime;
 mod wal;

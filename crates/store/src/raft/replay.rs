@@ -233,7 +233,7 @@ fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
 
 /// Opens a log that was damaged: of each three bytes, two say where and one what is there.
 /// What is accepted can be read, or says why not.
-#[cfg(feature = "fuzz")]
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     use super::{LogId, Payload, Vote};
     use crate::db::Source;

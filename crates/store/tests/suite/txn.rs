@@ -123,9 +123,9 @@ pub(super) async fn nesting(s: &Subject) {
 
 pub(super) async fn refusals(s: &Subject) {
     let begin = s.put("/ref/a", "1").await;
-    let many = (0..=crate::kv::TXN_OPS_MAX).map(|i| put(&format!("/ref/{i}"), "")).collect::<Vec<_>>();
+    let many = (0..=coracle_store::TXN_OPS_MAX).map(|i| put(&format!("/ref/{i}"), "")).collect::<Vec<_>>();
     let read = |revision| Op::Range(RangeRequest { revision, ..RangeRequest::new(key("/ref/a")) });
-    let big = Op::Put(PutRequest::new("/ref/big", vec![0; crate::kv::REQUEST_BYTES_MAX]));
+    let big = Op::Put(PutRequest::new("/ref/big", vec![0; coracle_store::REQUEST_BYTES_MAX]));
     let leased = Op::Put(PutRequest { lease: 987_654_321, ..PutRequest::new("/ref/c", "") });
     let cases = [
         (vec![put("/ref/b", ""), put("/ref/b", "")], Error::DuplicateKey),

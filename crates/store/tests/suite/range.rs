@@ -1,7 +1,7 @@
 //! Reads.
 
 use super::{Subject, key, names, prefix, put};
-use crate::kv::{
+use coracle_store::{
     Error, KeyRange, Op, OpResponse, RangeRequest, RangeResponse, Sort, SortOrder, SortTarget, TxnRequest,
 };
 

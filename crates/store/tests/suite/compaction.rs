@@ -1,7 +1,7 @@
 //! Compaction. Last in the suite, since it takes away everybody's history.
 
 use super::{Error, Subject, key, next, prefix};
-use crate::kv::{RangeRequest, TxnRequest};
+use coracle_store::{RangeRequest, TxnRequest};
 
 pub(super) async fn forgets_what_was_overwritten(s: &Subject) {
     let begin = s.put("/com/a", "1").await;

@@ -1,20 +1,7 @@
 //! What every engine behind [`Kv`] must do, as a suite that panics where one does not.
 //!
 //! Each case works below a prefix of its own, so that one engine serves the whole suite;
-//! only [`CASES`] that compact may disturb others, so run them in order, one at a time:
-//!
-//! ```no_run
-//! # use std::{sync::Arc, time::Duration};
-//! # async fn run(kv: Arc<dyn coracle_store::Kv>) {
-//! use coracle_store::conformance::{CASES, Subject};
-//! let subject = Subject::new(kv, |by| Box::pin(tokio::time::sleep(by)));
-//! for (name, case) in CASES {
-//!     println!("{name}");
-//!     case(&subject).await;
-//! }
-//! # }
-//! ```
-#![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "assertions are what this is for")]
+//! only [`CASES`] that compact may disturb others, so run them in order, one at a time.
 
 mod compaction;
 mod leases;
@@ -27,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::kv::{
+use coracle_store::{
     Compare, CompareResult, CompareTarget, DeleteRequest, Error, Event, KeyRange, KeyValue, Kv, Op,
     OpResponse, PutRequest, RangeRequest, TxnRequest, TxnResponse, WatchMessage, WatchRequest, WatchStream,
 };
@@ -72,7 +59,7 @@ impl Subject {
     }
 
     /// The engine refuses watches that begin at the very revision of a compaction.
-    #[must_use]
+    #[allow(dead_code, reason = "only for an external etcd")]
     pub fn refusing_compacted_start(mut self) -> Self {
         self.refuses_compacted_start = true;
         self

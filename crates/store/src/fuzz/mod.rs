@@ -3,6 +3,9 @@
 //! accepted must survive being written and read again.
 #![allow(clippy::missing_panics_doc, reason = "panicking is how a fuzz function tells what it found")]
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Error, Op, PutRequest, Subject, key, next, only, prefix};
-use crate::kv::{EventKind, LEASE_TTL_S_MAX};
+use coracle_store::{EventKind, LEASE_TTL_S_MAX};
 
 async fn leased(s: &Subject, name: &str, lease: i64) -> i64 {
     s.txn(only(Op::Put(PutRequest { lease, ..PutRequest::new(name.to_owned(), "v") }))).await.revision

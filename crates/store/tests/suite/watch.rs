@@ -1,7 +1,9 @@
 //! Watches.
 
 use super::{Error, Op, Subject, TxnRequest, key, next, only, prefix, put};
-use crate::kv::{DeleteRequest, EventKind, Tracking, WatchFilters, WatchMessage, WatchRequest, WatchStream};
+use coracle_store::{
+    DeleteRequest, EventKind, Tracking, WatchFilters, WatchMessage, WatchRequest, WatchStream,
+};
 
 pub(super) async fn live(s: &Subject) {
     s.put("/live/before", "").await;

@@ -1,5 +1,5 @@
 //! The fuzz functions over the kept corpus, and over small damages of each of its files.
-//! `FUZZ_SECONDS=60 cargo test -p coracle-store --test fuzz` goes on for a minute with each.
+//! `FUZZ_SECONDS=60 cargo test -p coracle-store --lib fuzz` goes on for a minute with each.
 
 use coracle_corpus::Random;
 
@@ -26,10 +26,10 @@ fn run(corpus: &str, fuzz: fn(&[u8])) {
 
 #[test]
 fn requests() {
-    run("request", coracle_store::fuzz::request);
+    run("request", super::request);
 }
 
 #[test]
 fn records() {
-    run("record", coracle_store::fuzz::record);
+    run("record", super::record);
 }
