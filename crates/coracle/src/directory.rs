@@ -108,7 +108,8 @@ mod tests {
         for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
             assert_eq!(line(&parse(text).unwrap()), text);
         }
-        assert_eq!(parse("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap().uid_prefix, "0f");
+        let newer = parse("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap();
+        assert_eq!((&*newer.tunnel_address, &*newer.uid_prefix), ("192.0.2.1:1", "0f"));
         assert_eq!(parse("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");
         assert_eq!([parse("a"), parse("a nowhere")], [None, None]);
     }

@@ -129,6 +129,8 @@ pub struct Endpoint {
 
 /// Every device is sent this much of each Node's uid. Uids are random, and none is a node's own choice.
 const UID_PREFIX_CHARS: usize = 8;
+/// What no uid begins with.
+const REVOKED: &str = "-";
 
 /// A node that has pod addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +141,8 @@ pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
     /// `host:port` of its tunnel; empty when it has none.
     pub tunnel_address: String,
-    /// Enough of the Node's uid to tell it from earlier ones of its name, whose certificates have theirs.
+    /// Enough of the Node's uid to tell it from earlier ones of its name, whose certificates have theirs. That of a
+    /// Node which is being deleted fits no uid: its certificates end when masters refuse them, not when finalizers let go.
     pub uid_prefix: String,
 }
 
@@ -377,11 +380,15 @@ pub fn node(object: &core::Node) -> Option<Node> {
         return None;
     }
     let annotations = object.metadata.annotations.as_ref();
+    let uid = match object.metadata.deletion_timestamp {
+        Some(_) => REVOKED,
+        None => object.metadata.uid.as_deref().unwrap_or_default(),
+    };
     Some(Node {
         name: object.metadata.name.clone()?,
         pod_cidrs,
         tunnel_address: annotations.and_then(|all| all.get(TUNNEL_ADDRESS)).cloned().unwrap_or_default(),
-        uid_prefix: object.metadata.uid.iter().flat_map(|uid| uid.chars()).take(UID_PREFIX_CHARS).collect(),
+        uid_prefix: uid.chars().take(UID_PREFIX_CHARS).collect(),
     })
 }
 
@@ -619,6 +626,17 @@ mod tests {
             spec: Some(core::NodeSpec { pod_cidr: cidr.map(Into::into), ..core::NodeSpec::default() }),
             status: None,
         }
+    }
+
+    #[test]
+    fn a_node_that_a_finalizer_holds_keeps_its_route_and_loses_its_key() {
+        let uid = "0f3c9a1e-5b7d-4c2a-9e61-8d4f7a2b3c5d";
+        let mut living = a_node("a", Some("10.128.0.0/18"));
+        living.metadata.uid = Some(uid.to_owned());
+        let mut held = living.clone();
+        held.metadata.deletion_timestamp = serde_json::from_str(r#""2026-01-01T00:00:00Z""#).unwrap();
+        let fits = |object| uid.starts_with(&node(object).unwrap().uid_prefix);
+        assert!(fits(&living) && !fits(&held) && node_matters(&living, &held));
     }
 
     #[test]
