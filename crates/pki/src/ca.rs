@@ -14,8 +14,8 @@ use time::{Duration, OffsetDateTime};
 
 use crate::Error;
 use crate::encryption;
-use crate::nodes;
 use crate::tokens::{Signer, Verifier};
+use crate::{nodes, subject};
 
 /// How long the authority's certificate is valid, in days (ten years, as kubeadm's).
 const CA_DAYS: i64 = 3653;
@@ -355,7 +355,7 @@ impl Pki {
         nodes::refuse_ambiguous(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
         let params = &mut request.params;
-        let uid_type = DnType::CustomDnType(nodes::UID_OID.to_vec());
+        let uid_type = DnType::CustomDnType(subject::UID_OID.to_vec());
         params.distinguished_name.remove(uid_type.clone());
         if let Some(uid) = uid {
             params.distinguished_name.push(uid_type, uid);
@@ -508,9 +508,9 @@ mod tests {
         let pki = Pki::load_or_create(None).unwrap();
         let cred = pki.issue(&CertRequest::client("system:node:a", Some("system:nodes"))).unwrap();
         let der = CertificateDer::from_pem_slice(cred.cert_pem.as_bytes()).unwrap();
-        let (cn, orgs) = tls::peer_identity(&der).unwrap();
-        assert_eq!(cn, "system:node:a");
-        assert_eq!(orgs, ["system:nodes"]);
+        let subject = subject::Subject::of(&der).unwrap();
+        assert_eq!(subject.user, "system:node:a");
+        assert_eq!(subject.groups, ["system:nodes"]);
     }
 
     #[test]

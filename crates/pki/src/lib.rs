@@ -16,9 +16,11 @@ mod error;
 mod jwt;
 mod kubeconfig;
 pub mod nodes;
+mod subject;
 pub mod tls;
 pub mod tokens;
 
 pub use ca::{CertRequest, Credential, Keys, Pki, Usage};
 pub use error::Error;
 pub use kubeconfig::{Kubeconfig, kubeconfig};
+pub use subject::Subject;

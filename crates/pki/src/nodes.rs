@@ -11,30 +11,7 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationRequest};
 
-use crate::{Error, tls};
-
-/// The attribute of a subject that Kubernetes reads a user's uid from.
-pub(crate) const UID_OID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
-
-/// The subject of a certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subject {
-    /// The common name.
-    pub user: String,
-    /// The organisations.
-    pub groups: Vec<String>,
-    /// The uid, if it has one.
-    pub uid: Option<String>,
-}
-
-/// The uid in the subject of a certificate that TLS has verified already.
-#[must_use]
-pub fn uid(certificate: &CertificateDer<'_>) -> Option<String> {
-    let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
-    let mut attributes = parsed.subject().iter_attributes();
-    let found = attributes.find(|one| one.attr_type().iter().is_some_and(|arcs| arcs.eq(UID_OID)))?;
-    found.as_str().ok().map(str::to_owned)
-}
+use crate::{Error, Subject, tls};
 
 /// The subject of a client certificate of the authority `ca_pem`, expired or not, if the request (PKCS#10) is for the
 /// same key and subject and asks for nothing else. [`Pki::sign`](crate::Pki::sign) verifies the request's signature.
@@ -51,7 +28,8 @@ pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resul
     let then = UnixTime::since_unix_epoch(Duration::from_secs(last_second));
     verifier.build()?.verify_client_cert(&der, &[], then)?;
 
-    let (user, groups) = tls::peer_identity(&der).ok_or_else(unreadable)?;
+    let subject = Subject::of(&der).ok_or_else(unreadable)?;
+    let Subject { user, groups, .. } = &subject;
     with_request(request_pem, |request| {
         let info = &request.certification_request_info;
         if info.subject_pki.raw != certificate.public_key().raw {
@@ -66,7 +44,7 @@ pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resul
         }
         Ok(())
     })?;
-    Ok(Subject { user, groups, uid: uid(&der) })
+    Ok(subject)
 }
 
 /// Refuses a request with several common names: approval goes by the first, and the certificate would get the last.
@@ -98,6 +76,7 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
     use super::*;
+    use crate::subject::UID_OID;
     use crate::{CertRequest, Pki, Usage};
 
     fn node(name: &str) -> CertRequest {
@@ -140,7 +119,8 @@ mod tests {
         let with_uid = request_of(&[own.clone(), (DnType::CustomDnType(UID_OID.to_vec()), "chosen")]);
         for given in [None, Some("u")] {
             let signed = pki.sign_with_uid(&with_uid, Usage::Client, 60, given).unwrap();
-            assert_eq!(uid(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap()).as_deref(), given);
+            let subject = Subject::of(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
+            assert_eq!(subject.unwrap().uid.as_deref(), given);
         }
         let twice =
             request_of(&[own, (DnType::CustomDnType(vec![2, 5, 4, 3]), "system:kube-controller-manager")]);

@@ -383,17 +383,6 @@ fn shown_itself(
     Ok(ServerCertVerified::assertion())
 }
 
-/// Common name and organisations of a certificate that TLS has verified already: in
-/// Kubernetes, the user and its groups. `None` when it has no common name.
-#[must_use]
-pub fn peer_identity(certificate: &CertificateDer<'_>) -> Option<(String, Vec<String>)> {
-    let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
-    let subject = parsed.subject();
-    let cn = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
-    let orgs = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned).collect();
-    (!cn.is_empty()).then_some((cn, orgs))
-}
-
 /// When a certificate ends, in Unix seconds.
 #[must_use]
 pub fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {

@@ -51,8 +51,9 @@ impl Cluster {
         tokio::spawn(master.stop.clone().run_until_cancelled_owned(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 let Ok(socket) = acceptor.accept(socket).await else { continue };
-                let (name, _) =
-                    tls::peer_identity(&socket.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
+                let name = coracle_pki::Subject::of(&socket.get_ref().1.peer_certificates().unwrap()[0])
+                    .unwrap()
+                    .user;
                 let caller = match name.as_str() {
                     "master" => Caller::Master,
                     "thief" => Caller::Refused("revoked".into()),

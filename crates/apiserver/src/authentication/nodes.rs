@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_pki::Subject;
 use coracle_plan::node_access::node_of;
 use http::request::Parts;
 use rustls::pki_types::CertificateDer;
@@ -17,9 +18,8 @@ use crate::storage::Object;
 
 /// The user of a certificate that TLS has verified.
 pub(crate) fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
-    let (name, groups) = coracle_pki::tls::peer_identity(certificate)?;
-    let uid = coracle_pki::nodes::uid(certificate).unwrap_or_default();
-    Some(UserInfo { uid, ..UserInfo::new(name, groups) })
+    let Subject { user, groups, uid } = Subject::of(certificate)?;
+    Some(UserInfo { uid: uid.unwrap_or_default(), ..UserInfo::new(user, groups) })
 }
 
 /// The Node that the certificate of a connection is bound to.

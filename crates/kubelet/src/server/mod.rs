@@ -144,8 +144,8 @@ async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
         Err(_) => return,
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = match certificate.and_then(coracle_pki::tls::peer_identity) {
-        Some((name, groups)) => Peer::Known { name, groups },
+    let peer = match certificate.and_then(coracle_pki::Subject::of) {
+        Some(subject) => Peer::Known { name: subject.user, groups: subject.groups },
         None => Peer::Anonymous,
     };
     let service = TowerToHyperService::new(router.layer(Extension(peer)));

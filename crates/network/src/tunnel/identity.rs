@@ -3,6 +3,7 @@
 
 use std::io;
 
+use coracle_pki::Subject;
 use rustls::pki_types::CertificateDer;
 
 use crate::routes::{NodeRoute, Routes};
@@ -25,11 +26,9 @@ impl Identity {
         let certificate = certificates.and_then(<[_]>::first);
         let certificate =
             certificate.ok_or_else(|| denied("the peer presented no certificate".to_owned()))?;
-        let (user, _) = coracle_pki::tls::peer_identity(certificate).unwrap_or_default();
+        let Subject { user, uid, .. } = Subject::of(certificate).unwrap_or_default();
         match user.strip_prefix(NODE_NAME_PREFIX) {
-            Some(name) if !name.is_empty() => {
-                Ok(Self { name: name.to_owned(), uid: coracle_pki::nodes::uid(certificate) })
-            }
+            Some(name) if !name.is_empty() => Ok(Self { name: name.to_owned(), uid }),
             _ => Err(denied(format!("the peer is {user:?}, not a node"))),
         }
     }
