@@ -23,21 +23,20 @@ pub mod informer;
 pub mod leader;
 pub mod load;
 
+use std::error::Error;
+
 pub use api_servers::ApiServers;
 pub use connect::{in_process, remote, remote_as, remote_over};
 pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription};
 
 /// An error and its sources as one line.
 #[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(source) = next {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        next = source.source();
-    }
-    text
+pub fn chain(error: &dyn Error) -> String {
+    with_sources(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+fn with_sources(error: &dyn Error) -> impl Iterator<Item = &dyn Error> {
+    std::iter::successors(Some(error), |&error| error.source().map(|source| source as &dyn Error))
 }
 
 /// What the API server has answered, or what kept it from answering.
@@ -46,10 +45,8 @@ pub fn api_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         // It calls itself a "ServiceError: client error (Connect)".
-        kube::Error::Service(error) => {
-            let outermost: &dyn std::error::Error = &**error;
-            let cause = std::iter::successors(Some(outermost), |error| error.source()).last();
-            format!("no answer from the API server: {}", cause.unwrap_or(outermost))
+        kube::Error::Service(_) => {
+            format!("no answer from the API server: {}", with_sources(error).last().unwrap_or(error))
         }
         other => other.to_string(),
     }

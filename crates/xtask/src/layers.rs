@@ -105,9 +105,10 @@ struct Dependency {
 /// # Errors
 /// Lists every edge that points the wrong way.
 pub fn check(root: &Path) -> Result<()> {
-    let graph = graph(root)?;
+    let metadata = metadata(root)?;
+    let graph = graph(&metadata);
     let mut complaints = judge(&graph);
-    complaints.extend(features_for_tests(&metadata(root)?));
+    complaints.extend(features_for_tests(&metadata));
     if !complaints.is_empty() {
         bail!("{}", complaints.join("\n"));
     }
@@ -120,7 +121,7 @@ pub fn check(root: &Path) -> Result<()> {
 /// # Errors
 /// When cargo does not answer.
 pub fn map(root: &Path) -> Result<String> {
-    let graph = graph(root)?;
+    let graph = graph(&metadata(root)?);
     let mut text = String::new();
     for (name, _) in ALLOWED {
         if let Some(dependencies) = graph.get(*name) {
@@ -177,16 +178,15 @@ pub fn metadata(root: &Path) -> Result<Metadata> {
     serde_json::from_slice(&output.stdout).context("cargo metadata")
 }
 
-fn graph(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
-    let metadata = metadata(root)?;
-    let members = metadata.packages.into_iter().filter(|p| metadata.workspace_members.contains(&p.id));
-    Ok(members
+fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
+    let members = metadata.packages.iter().filter(|p| metadata.workspace_members.contains(&p.id));
+    members
         .map(|p| {
             // Build dependencies run on the developer's machine, not in the crate.
-            let used = p.dependencies.into_iter().filter(|d| d.kind.is_none()).map(|d| d.name).collect();
-            (p.name, used)
+            let used = p.dependencies.iter().filter(|d| d.kind.is_none()).map(|d| d.name.clone()).collect();
+            (p.name.clone(), used)
         })
-        .collect())
+        .collect()
 }
 
 #[cfg(test)]

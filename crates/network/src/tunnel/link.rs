@@ -87,7 +87,6 @@ impl Link {
             connection: yamux::Connection::new(Cork::new(socket).compat(), config, mode),
             requests,
             waiting: None,
-            abandoned: false,
             idle: Box::pin(tokio::time::sleep(IDLE_CHECK)),
             used: true,
             active: Arc::clone(&link.active),
@@ -122,8 +121,6 @@ struct Driver<T> {
     connection: Connection<T>,
     requests: mpsc::Receiver<Request>,
     waiting: Option<Request>,
-    /// Nobody holds a handle any more.
-    abandoned: bool,
     idle: Pin<Box<Sleep>>,
     /// Whether a stream was opened since the last check.
     used: bool,
@@ -179,12 +176,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
             Poll::Ready(None) => return Poll::Ready(Event::Closed(None)),
             Poll::Pending => {}
         }
-        if self.waiting.is_none() && !self.abandoned {
-            match self.requests.poll_recv(cx) {
-                Poll::Ready(Some(request)) => self.waiting = Some(request),
-                Poll::Ready(None) => self.abandoned = true,
-                Poll::Pending => {}
-            }
+        if self.waiting.is_none()
+            && let Poll::Ready(request) = self.requests.poll_recv(cx)
+        {
+            self.waiting = request;
         }
         if let Some(request) = self.waiting.take() {
             match self.connection.poll_new_outbound(cx) {
