@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// This side has no connection to a master.
-    #[error("no master is reachable: {why}")]
+    #[error("not connected to a master: {why}")]
     Offline {
         /// What became of the last attempt.
         why: String,
