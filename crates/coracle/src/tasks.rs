@@ -4,6 +4,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -31,7 +32,8 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error>,
     {
-        self.set.spawn(async move { (name, work.await.map_err(Into::into)) });
+        // An async block would have room for `work` twice.
+        self.set.spawn(work.map(move |ended| (name, ended.map_err(Into::into))));
     }
 
     /// Waits until a component ends, and says which and why. For ever if there is none.

@@ -40,6 +40,9 @@ use crate::{
 const FLUSH_RECORDS: usize = 8_192;
 /// Bytes in a memtable that make it go to the file.
 const FLUSH_BYTES: usize = 8 * 1024 * 1024;
+/// The same where file and log are in memory: the log's ring grows to several memtables and never shrinks, and
+/// whoever applies waits for the flush.
+const FLUSH_BYTES_EPHEMERAL: usize = 1024 * 1024;
 /// Longest time that a change waits for more before it goes to the file.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
 /// How often a memtable is written anew when the file fails to be read.
@@ -295,7 +298,8 @@ impl Store {
                 let (reply, effects) = applied?;
                 done.push((responder, reply, effects));
             }
-            state.active.log().len() >= FLUSH_RECORDS || state.active.bytes() >= FLUSH_BYTES
+            let full = if self.how.ephemeral { FLUSH_BYTES_EPHEMERAL } else { FLUSH_BYTES };
+            state.active.log().len() >= FLUSH_RECORDS || state.active.bytes() >= full
         };
         self.dirty(urgent)?;
         for (responder, reply, effects) in done {
