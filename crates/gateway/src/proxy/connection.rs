@@ -115,7 +115,7 @@ impl Connection {
 
     /// Whether the client speaks TLS, to this gateway or to a trusted proxy before it.
     pub(super) fn client_has_tls(&self, headers: &HeaderMap) -> bool {
-        let forwarded = headers.get("x-forwarded-proto").filter(|_| self.is_trusted);
+        let forwarded = self.is_trusted.then(|| headers.get("x-forwarded-proto")).flatten();
         forwarded.map_or(self.tls.is_some(), |scheme| scheme == "https")
     }
 

@@ -2,12 +2,14 @@
 
 use coracle_plan::gateway::table::CookieAffinity;
 use http::header::{
-    CONNECTION, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST, SET_COOKIE, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST, SET_COOKIE, TE,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use smallvec::SmallVec;
 
 use super::connection::Connection;
 use super::target::Target;
@@ -80,7 +82,7 @@ pub(super) fn prepare_response(response: &mut Response<Incoming>) {
     *response.version_mut() = Version::HTTP_11;
     if response.headers().contains_key(TRANSFER_ENCODING) {
         // It was read by its chunks (RFC 9112, 6.3).
-        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+        response.headers_mut().remove(CONTENT_LENGTH);
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut(), |_| false);
@@ -145,30 +147,34 @@ fn tells_of_client(name: &HeaderName) -> bool {
 /// Those that always are, those that `Connection` names, and those that `also` accepts. A client cannot have the host
 /// or the length removed so, since the request was routed and framed by them.
 fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool) {
-    let named = tokens(headers, &CONNECTION).filter(|name| {
-        !["keep-alive", "host", "content-length"].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
-    });
     let is_hop_by_hop = |name: &HeaderName| {
         matches!(
             name.as_str(),
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    let mut gone: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
-    gone.extend(headers.keys().filter(|name| is_hop_by_hop(name) || also(name)).cloned());
-    for name in gone {
+    let mut gone = SmallVec::<[HeaderName; 4]>::new();
+    for (name, value) in &*headers {
+        if is_hop_by_hop(name) || also(name) {
+            gone.push(name.clone());
+        }
+        if *name == CONNECTION && value != "keep-alive" {
+            let named = tokens(value).filter_map(|name| HeaderName::from_bytes(name).ok());
+            gone.extend(named.filter(|name| *name != HOST && *name != CONTENT_LENGTH));
+        }
+    }
+    for name in &gone {
         headers.remove(name);
     }
 }
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    tokens(headers, name).any(|given| given.eq_ignore_ascii_case(token.as_bytes()))
+    headers.get_all(name).iter().flat_map(tokens).any(|given| given.eq_ignore_ascii_case(token.as_bytes()))
 }
 
 /// The items of a header that is a list (RFC 9110, 5.6.1).
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let values = headers.get_all(name).into_iter();
-    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+fn tokens(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
 fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) -> Option<HeaderValue> {

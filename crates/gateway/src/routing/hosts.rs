@@ -15,13 +15,18 @@ pub(super) enum Pattern<'a> {
 
 /// Every pattern that matches a name, the most specific first.
 pub(super) fn patterns(name: &str) -> impl Iterator<Item = Pattern<'_>> {
-    let domains = name.match_indices('.').filter(|(at, _)| *at > 0).map(|(at, _)| &name[at + 1..]);
-    let one_label = domains.clone().take(1).map(Pattern::OneLabel);
-    [Pattern::Exact(name)]
-        .into_iter()
-        .chain(one_label)
-        .chain(domains.map(Pattern::Subdomain))
-        .chain([Pattern::Any])
+    std::iter::successors(Some(Pattern::Exact(name)), |pattern| match *pattern {
+        Pattern::Exact(name) => Some(after_dot(name, 1).map_or(Pattern::Any, Pattern::OneLabel)),
+        Pattern::OneLabel(domain) => Some(Pattern::Subdomain(domain)),
+        Pattern::Subdomain(domain) => Some(after_dot(domain, 0).map_or(Pattern::Any, Pattern::Subdomain)),
+        Pattern::Any => None,
+    })
+}
+
+/// What follows the first dot that has at least `skipped` bytes before it.
+fn after_dot(name: &str, skipped: usize) -> Option<&str> {
+    let at = name.as_bytes().get(skipped..)?.iter().position(|byte| *byte == b'.')?;
+    name.get(skipped + at + 1..)
 }
 
 /// See the module.
@@ -56,5 +61,19 @@ impl<T> HostMap<T> {
             Pattern::Subdomain(domain) => self.subdomain.get(domain)?.as_ref(),
             Pattern::Any => self.any.as_ref(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Pattern::{Any, Exact, OneLabel, Subdomain};
+    use super::*;
+
+    #[test]
+    fn patterns_go_from_the_name_to_its_last_label() {
+        let of = |name| patterns(name).collect::<Vec<_>>();
+        assert_eq!(of("a.b.c"), [Exact("a.b.c"), OneLabel("b.c"), Subdomain("b.c"), Subdomain("c"), Any]);
+        assert_eq!(of(".b"), [Exact(".b"), Any], "a wildcard stands for one character at least");
+        assert_eq!(of(""), [Exact(""), Any]);
     }
 }

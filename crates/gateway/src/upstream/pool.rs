@@ -1,6 +1,6 @@
 //! Idle connections to endpoints. Each thread has a pool of its own, so that a request never wakes another thread.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,7 +28,7 @@ const BUFFER_BYTES: u32 = 256 << 10;
 const PING_PERIOD: Duration = Duration::from_secs(300);
 
 /// Connections that can stand for each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PoolKey {
     pub(super) upstream: u64,
     pub(super) endpoint: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Pool {
 #[derive(Debug, Default)]
 struct State {
     /// The one that was used last is at the end.
-    idle: HashMap<PoolKey, Vec<Idle>>,
+    idle: BTreeMap<PoolKey, Vec<Idle>>,
     has_sweeper: bool,
 }
 
