@@ -84,11 +84,7 @@ fn compile_input() -> wasmtime::Result<()> {
     let for_other =
         std::env::args().nth(1).map(|processor| engine::to_compile_for(&processor)).transpose()?;
     let engine = Engine::new(&for_other.unwrap_or_else(engine::to_compile))?;
-    let code = if wasmparser::Parser::is_component(&wasm) {
-        engine.precompile_component(&wasm)?
-    } else {
-        engine.precompile_module(&wasm)?
-    };
+    let code = engine::compile(&engine, &wasm)?;
     let mut output = io::stdout().lock();
     output.write_all(&code)?;
     output.flush()?;

@@ -47,7 +47,7 @@ const STACK_BYTES: usize = 1 << 20;
 /// Frames of a trap's backtrace; those nearest to it.
 const FRAMES_MAX: usize = 16;
 /// Changes with what is compiled from a given module.
-pub(crate) const FORMAT: &str = "coracle-code-3";
+pub(crate) const FORMAT: &str = "coracle-code-4";
 
 /// Makes the engine, with as large a pool as the system grants.
 ///
@@ -120,6 +120,18 @@ fn features() -> Vec<(&'static str, bool)> {
 fn processor() -> String {
     let features = features().into_iter().filter(|(_, has)| *has).map(|(name, _)| name);
     std::iter::once(std::env::consts::ARCH).chain(features).collect::<Vec<_>>().join(".")
+}
+
+/// The code of a module or a component, in the form in which it is kept. Blocks for as long as that takes.
+///
+/// # Errors
+/// When it is not valid.
+pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    if wasmparser::Parser::is_component(wasm) {
+        engine.precompile_component(wasm)
+    } else {
+        engine.precompile_module(&crate::go::without_signal_loop(wasm))
+    }
 }
 
 /// For a process that compiles and runs nothing: code is the same whatever the number of slots.

@@ -11,7 +11,7 @@
 //! - `service` is CRI on the wire; `node` is what its operations do; `record` is what of
 //!   it is on disk.
 //! - `program` makes a module ready to start, once per process; `imports` refuses what cannot be offered, and
-//!   `compiler` compiles large modules in processes of their own.
+//!   `compiler` compiles large modules in processes of their own. `go` mends what Go cannot do in WASI.
 //! - `image` says which module of an image a container starts, and with what; pulling is in
 //!   `coracle-images`, reached through `service::images`.
 //! - `workload` runs a container: a command once, an HTTP component through
@@ -52,6 +52,7 @@ mod exec;
 mod exit;
 mod files;
 mod functions;
+mod go;
 mod guest;
 mod handles;
 mod host;

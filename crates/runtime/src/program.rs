@@ -219,12 +219,7 @@ impl Code {
     /// # Errors
     /// When it is not valid.
     pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, ProgramError> {
-        let code = if wasmparser::Parser::is_component(wasm) {
-            engine.precompile_component(wasm)
-        } else {
-            engine.precompile_module(wasm)
-        };
-        code.map_err(|error| ProgramError::Compile(format!("{error:#}")))
+        crate::engine::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
     /// Takes code that this program has compiled, here or on a master, and keeps it for the next start.

@@ -34,7 +34,7 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
     COMPILER.get().map(|compiler| &**compiler)
 }
 
-/// What a machine asks for: `coracle-code-3+aarch64.lse.fp16`. wasmtime checks its own version when it loads the code.
+/// What a machine asks for: `coracle-code-4+aarch64.lse.fp16`. wasmtime checks its own version when it loads the code.
 pub(crate) fn name_of(target: &Target) -> String {
     format!("{}+{}", engine::FORMAT, target.processor)
 }

@@ -5,12 +5,14 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"time"
 
@@ -25,6 +27,9 @@ func must(err error) {
 }
 
 func main() {
+	// As servers do. No signal ever comes, and waiting for one must hold up neither the network nor the end.
+	_, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
 		serve()
 	}

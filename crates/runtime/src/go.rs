@@ -1,0 +1,151 @@
+//! Lets programs of Go run that call `signal.Notify`, as nearly every server does.
+//!
+//! WASI has no signals. Go's port waits for one all the same, in a goroutine that yields in a loop (`notetsleepg` of
+//! its runtime), and its scheduler polls the network only when no goroutine can run. Such a program takes a whole
+//! processor and never answers. So the functions that wait are emptied before the module is compiled; `Notify` and
+//! `Stop` then return, and no signal ever comes.
+//!
+//! Functions are found by the table that Go's own stack traces read (`pclntab`), since `-ldflags=-s` drops the name
+//! section. Its layout is the same from Go 1.21, the first for WASI, to 1.27. A module with another is left as it is.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use wasmparser::{Data, DataKind, Operator, Parser, Payload};
+
+/// The goroutine that `Notify` starts, and what `Stop` calls to wait for that one.
+const WAITING: [&str; 2] = ["os/signal.loop", "os/signal.signalWaitUntilIdle"];
+/// Every program has this function, and it does nothing: its code shows how one of Go returns.
+const EMPTY: &str = "runtime.publicationBarrier";
+/// A custom section of Go's linker.
+const BUILD_ID: &str = "go:buildid";
+/// How the table begins: its version, the size of an instruction and that of a pointer.
+const TABLE_MAGIC: [u8; 8] = [0xf1, 0xff, 0xff, 0xff, 0, 0, 1, 8];
+/// Where its header has the number of functions, and the offsets of their names and of their entries.
+const COUNT_AT: usize = 8;
+const NAMES_AT: usize = 32;
+const ENTRIES_AT: usize = 64;
+const NOP: u8 = 0x01;
+
+/// The module with those functions emptied, if it has any. All else keeps its place.
+pub(crate) fn without_signal_loop(wasm: &[u8]) -> Cow<'_, [u8]> {
+    GoModule::read(wasm).and_then(|module| module.emptied(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
+}
+
+/// What is needed of a module that Go has linked.
+struct GoModule {
+    /// Where the body of each function is in the module.
+    bodies: Vec<Range<usize>>,
+    /// The beginning of its memory, as the data segments fill it.
+    memory: Vec<u8>,
+}
+
+impl GoModule {
+    fn read(wasm: &[u8]) -> Option<Self> {
+        let mut payloads = Parser::new(0).parse_all(wasm).map_while(Result::ok);
+        // It follows the header at once.
+        payloads
+            .nth(1)
+            .filter(|it| matches!(it, Payload::CustomSection(section) if section.name() == BUILD_ID))?;
+        let mut module = Self { bodies: Vec::new(), memory: Vec::new() };
+        for payload in payloads {
+            match payload {
+                Payload::CodeSectionEntry(body) => module.bodies.push(body.range()),
+                Payload::DataSection(segments) => {
+                    for segment in segments {
+                        // The linker leaves out runs of zeros, but the table lies among the first data.
+                        module.fill(&segment.ok()?, 2 * wasm.len());
+                    }
+                }
+                _ => {}
+            }
+        }
+        Some(module)
+    }
+
+    /// Copies a segment to its place, unless that lies beyond `bytes_max`.
+    fn fill(&mut self, segment: &Data<'_>, bytes_max: usize) {
+        let DataKind::Active { offset_expr, .. } = &segment.kind else { return };
+        let Ok(Operator::I32Const { value }) = offset_expr.get_operators_reader().read() else { return };
+        let Ok(start) = usize::try_from(value) else { return };
+        let end = start + segment.data.len();
+        if end <= bytes_max {
+            self.memory.resize(self.memory.len().max(end), 0);
+            self.memory[start..end].copy_from_slice(segment.data);
+        }
+    }
+
+    fn emptied(&self, wasm: &[u8]) -> Option<Vec<u8>> {
+        // A program may carry another one as data.
+        let mut tables = memchr::memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|at| &self.memory[at..]);
+        let table = tables.find(|table| number(table, COUNT_AT) == Some(self.bodies.len()))?;
+        let body = |name| {
+            let mut bodies = self.bodies.iter().enumerate();
+            bodies
+                .find(|(index, _)| is_named(table, *index, name) == Some(true))
+                .map(|(_, body)| body.clone())
+        };
+        let (end, empty) = wasm.get(body(EMPTY)?)?.split_last()?;
+        let mut emptied = None;
+        for waiting in WAITING.into_iter().filter_map(body) {
+            let (last, code) =
+                emptied.get_or_insert_with(|| wasm.to_vec()).get_mut(waiting)?.split_last_mut()?;
+            code.fill(NOP);
+            code.get_mut(..empty.len())?.copy_from_slice(empty);
+            *last = *end;
+        }
+        emptied
+    }
+}
+
+/// Whether a function has this name; `None` where the table is damaged. Entries are in the order of the code. Each is
+/// two numbers, of which the second leads to a record whose second number leads to the name.
+fn is_named(table: &[u8], function: usize, name: &str) -> Option<bool> {
+    let entries = table.get(number(table, ENTRIES_AT)?..)?;
+    let record = entries.get(number(entries, 8 * function + 4)?..)?;
+    let text = table.get(number(table, NAMES_AT)?..)?.get(number(record, 4)?..)?;
+    Some(text.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(&[0])))
+}
+
+/// 32 bits, the least first. Of the header's numbers, which have 64, that is all that can be set.
+fn number(bytes: &[u8], at: usize) -> Option<usize> {
+    usize::try_from(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    fn guest() -> Vec<u8> {
+        let (packed, mut wasm) = (include_bytes!("../tests/guests/go.wasm.gz"), Vec::new());
+        flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut wasm).unwrap();
+        wasm
+    }
+
+    #[test]
+    fn two_functions_change_and_nothing_else() {
+        let wasm = guest();
+        let (emptied, bodies) = (without_signal_loop(&wasm), GoModule::read(&wasm).unwrap().bodies);
+        let changed: Vec<_> =
+            bodies.into_iter().filter(|it| wasm[it.clone()] != emptied[it.clone()]).collect();
+        assert_eq!(changed.len(), 2);
+        let mut restored = emptied.to_vec();
+        changed.into_iter().for_each(|it| restored[it.clone()].copy_from_slice(&wasm[it]));
+        assert!(restored == wasm);
+    }
+
+    #[test]
+    fn a_damaged_table_changes_nothing() {
+        let wasm = guest();
+        let mut module = GoModule::read(&wasm).unwrap();
+        let table = memchr::memmem::find(&module.memory, &TABLE_MAGIC).unwrap();
+        for at in [0, COUNT_AT, NAMES_AT, ENTRIES_AT].map(|field| table + field + 3) {
+            module.memory[at] ^= 0x7f;
+            assert!(module.emptied(&wasm).is_none());
+            module.memory[at] ^= 0x7f;
+        }
+        assert!(matches!(without_signal_loop(&wasm[..wasm.len() / 2]), Cow::Borrowed(_)));
+    }
+}
