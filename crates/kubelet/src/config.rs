@@ -196,6 +196,18 @@ pub struct FakeNode {
     pub(crate) recorder: coracle_client::events::Recorder,
     /// Its Lease is renewed whole periods after this.
     pub(crate) heartbeat_origin: tokio::time::Instant,
+    /// For [`FakeNode::give_way`]; all fake nodes share it.
+    pub(crate) turns: Arc<tokio::sync::Semaphore>,
+}
+
+impl FakeNode {
+    /// Lets other tasks go first. Real kubelets have machines of their own; thousands of these would take half of the
+    /// processors from the control plane that they are to test. A turn lasts until its thread has nothing else to do, or
+    /// has done a few dozen things: so nobody waits in an idle process, and nobody starves in a busy one.
+    pub(crate) async fn give_way(&self) {
+        let _turn = self.turns.acquire().await;
+        tokio::task::yield_now().await;
+    }
 }
 
 impl Config {

@@ -18,6 +18,7 @@ use coracle_clock::Clock;
 use coracle_cri::{Channel, Services};
 use coracle_plan::kubelet::stage::Stage;
 use kube::Client;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::config::{Config, FakeNode};
@@ -37,6 +38,8 @@ const NODE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const HEARTBEAT_BATCHES: u16 = 40;
 /// The time between two batches: together they are a Lease's period.
 const HEARTBEAT_STEP: Duration = Duration::from_millis(250);
+/// Pod workers of all nodes that may be about to begin; see [`FakeNode::give_way`].
+const TURNS: usize = 2;
 
 /// Makes the kubelets of a cluster's fake nodes.
 pub struct FakeNodes {
@@ -49,6 +52,7 @@ pub struct FakeNodes {
     recorder: Recorder,
     network: Channel,
     begun: Instant,
+    turns: Arc<Semaphore>,
 }
 
 impl FakeNodes {
@@ -69,6 +73,7 @@ impl FakeNodes {
             informers,
             network: Channel::Direct(tonic::service::Routes::default()),
             begun: Instant::now(),
+            turns: Arc::new(Semaphore::new(TURNS)),
         }
     }
 
@@ -109,6 +114,7 @@ impl FakeNodes {
                 pod_cidr: format!("{pod_range}/24"),
                 recorder: self.recorder.for_instance(&node_name),
                 heartbeat_origin: self.begun + HEARTBEAT_STEP * u32::from(index % HEARTBEAT_BATCHES),
+                turns: Arc::clone(&self.turns),
             }),
             node_name,
             ..config

@@ -96,6 +96,9 @@ impl Worker {
 
 /// Works for one pod until its inbox is empty and nothing is to be done.
 pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
+    if let Some(fake) = &workers.config.fake {
+        fake.give_way().await;
+    }
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
