@@ -167,7 +167,7 @@ fn features_for_tests(metadata: &Metadata) -> impl Iterator<Item = String> {
 /// # Errors
 /// When cargo does not answer.
 pub fn metadata(root: &Path) -> Result<Metadata> {
-    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    let output = Command::new(crate::cargo_program())
         .args(["metadata", "--no-deps", "--format-version", "1", "--locked"])
         .current_dir(root)
         .output()

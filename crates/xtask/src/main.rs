@@ -10,11 +10,17 @@ mod test;
 mod tidy;
 mod ui;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{Parser, Subcommand};
+
+const LINT: [&str; 7] = ["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"];
+/// Cargo locks the build folder until it has seen that the tests are built. Were the lints first, the tests would wait.
+const TESTS_HEAD_START: Duration = Duration::from_secs(5);
 
 #[derive(Parser)]
 #[command(about = "Chores of the Coracle repository")]
@@ -84,9 +90,10 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     } else if !no_tests {
         println!("npm is not installed: the console was neither built nor checked");
     }
-    cargo(root, &["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    if !no_tests {
-        test::cargo_test(root, &["--no-fail-fast"])?;
+    if no_tests {
+        cargo(root, &LINT)?;
+    } else {
+        test_and_lint(root)?;
     }
     if installed("cargo-deny") {
         cargo(root, &["deny", "check"])?;
@@ -95,6 +102,24 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     }
     println!("verify: all good");
     Ok(())
+}
+
+/// Tests wait for much of their time, and the lints take what they leave of the processors.
+fn test_and_lint(root: &Path) -> Result<()> {
+    test::cargo_test(root, &["--no-run"])?;
+    std::thread::scope(|scope| {
+        let lints = scope.spawn(|| {
+            std::thread::sleep(TESTS_HEAD_START);
+            let mut nice = Command::new("nice");
+            nice.args(["-n", "19"]).arg(cargo_program());
+            with_arguments(nice, root, &LINT).output()
+        });
+        let tested = test::cargo_test(root, &["--no-fail-fast"]);
+        let linted = lints.join().map_err(|_| anyhow!("the thread of the lints panicked"))??;
+        println!("$ cargo {}\n{}", LINT.join(" "), String::from_utf8_lossy(&linted.stderr));
+        ensure!(linted.status.success(), "cargo clippy failed");
+        tested
+    })
 }
 
 fn fix(root: &Path) -> Result<()> {
@@ -110,7 +135,15 @@ fn cargo(root: &Path, arguments: &[&str]) -> Result<()> {
 }
 
 fn cargo_command(root: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    with_arguments(Command::new(cargo_program()), root, arguments)
+}
+
+fn cargo_program() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+/// Completes a command that starts cargo.
+fn with_arguments(mut command: Command, root: &Path, arguments: &[&str]) -> Command {
     command.args(arguments).current_dir(root);
     // What cargo says of this program to it. Build scripts (ring's) would take it for theirs, and half the
     // tree would be built anew after each build that was started by hand.
