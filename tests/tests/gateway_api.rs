@@ -132,6 +132,34 @@ async fn routes_lead_to_pods_and_across_namespaces_only_with_a_grant() -> Result
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateways_of_a_class_with_a_range_do_not_meet() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let class = "name: own, annotations: {gateway.coracle.dev/address-range: 127.0.2.0/24}";
+    apply(&cluster, "GatewayClass", class, "controllerName: coracle.dev/gateway").await?;
+    for name in ["a", "b"] {
+        let (metadata, listeners) =
+            (format!("name: {name}"), "listeners: [{name: l, port: 80, protocol: HTTP}]");
+        apply(&cluster, "Gateway", &metadata, &format!("gatewayClassName: own, {listeners}")).await?;
+        let filter = format!("{{type: RequestRedirect, requestRedirect: {{hostname: {name}.test}}}}");
+        let route = format!("parentRefs: [{{name: {name}}}], rules: [{{filters: [{filter}]}}]");
+        apply(&cluster, "HTTPRoute", &metadata, &route).await?;
+    }
+    for name in ["a", "b"] {
+        eventually(&format!("Gateway {name} to answer at its address"), || async {
+            let gateway = get(&cluster, format!("{GROUP}/namespaces/default/gateways/{name}")).await?;
+            let ip = gateway["status"]["addresses"][0]["value"].as_str().context("no address")?.parse()?;
+            let answer =
+                fetch(SocketAddr::new(ip, address(&cluster, 80).await?.port()), "same.test/", None).await?;
+            ensure!(answer.contains(&format!("location: http://{name}.test")), "{answer}");
+            Ok(())
+        })
+        .await?;
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
 /// The API server is the backend that speaks TLS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()> {

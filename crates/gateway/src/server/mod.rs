@@ -149,6 +149,11 @@ impl Server {
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
         let stand_in = STAND_INS.into_iter().find(|it| it.0 == number);
         let listener = match (configured.and_then(|it| it.1), stand_in) {
+            // The node tells one port for all of its addresses, so the first choice holds for later ones.
+            (Some(0), _) => {
+                let chosen = self.open.values().find(|(port, _)| port.number == number);
+                bind(chosen.map_or(0, |(port, _)| port.open_as))
+            }
             (Some(port), _) => bind(port),
             (None, Some((_, stand_in))) => bind(number).or_else(|error| {
                 let listener = bind(stand_in)?;

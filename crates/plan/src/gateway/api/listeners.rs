@@ -1,6 +1,6 @@
 //! Which listeners are served: their protocols, certificates and route kinds, and their conflicts.
 //!
-//! Gateways share the nodes' addresses. Listeners of different Gateways with the same port and host name are merged
+//! Gateways may share addresses. Listeners of different Gateways with the same address, port and host name are merged
 //! if they differ in nothing but their certificates; of any others that cannot be told apart, the older wins.
 
 use super::conditions::Fault;

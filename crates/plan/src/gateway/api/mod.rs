@@ -1,6 +1,7 @@
 //! The Gateway API 1.5: its definitions, and one [`Translation`] of its objects. Gateways take the listeners of
 //! their table from it; controllers take the objects' statuses, and the certificates to copy.
 
+mod addresses;
 mod backends;
 mod conditions;
 pub mod definitions;

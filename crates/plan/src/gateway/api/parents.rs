@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+
+use super::addresses::{self, Assignments};
 use super::conditions::Fault;
 use super::objects::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec, ObjectRef, Objects};
 use super::references::{Purpose, Reasons, Referrer, Resolver};
@@ -20,6 +23,8 @@ pub(super) struct Parent<'a> {
     pub(super) refusal: Option<Fault>,
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
+    /// That of its class.
+    pub(super) range: Option<IpNet>,
     /// Whether it names a node's address, where it meets the Gateways that name none.
     names_node: bool,
     /// What the Gateway presents to backends.
@@ -28,9 +33,9 @@ pub(super) struct Parent<'a> {
 
 /// All parents, the oldest first. A ListenerSet counts as no older than its Gateway, and follows it.
 pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> Vec<Parent<'a>> {
-    let mut parents = Vec::new();
+    let (assignments, mut parents) = (Assignments::new(objects, resolver.lookup), Vec::new());
     for (gateway, class) in objects.our_gateways() {
-        let parent = Parent::of_gateway(gateway, class, resolver);
+        let parent = Parent::of_gateway(gateway, class, &assignments, resolver);
         let sets =
             objects.listener_sets.iter().filter(|set| parent.is_named(&set.spec.parent_ref, set.namespace()));
         parents.extend(sets.map(|set| parent.with_set(set, resolver)));
@@ -46,12 +51,18 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
 /// Why a class of ours is not accepted.
 pub(super) fn class_refusal(class: &GatewayClass) -> Option<Fault> {
     let message = "Coracle's gateway takes no parameters: remove the parametersRef of the GatewayClass";
-    class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message))
+    let parameters = class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message));
+    parameters.or_else(|| addresses::range(class).err())
 }
 
 impl<'a> Parent<'a> {
-    fn of_gateway(gateway: &'a Gateway, class: &GatewayClass, resolver: &mut Resolver<'_>) -> Self {
-        let addresses = addresses(gateway);
+    fn of_gateway(
+        gateway: &'a Gateway,
+        class: &GatewayClass,
+        assignments: &Assignments<'_>,
+        resolver: &mut Resolver<'_>,
+    ) -> Self {
+        let addresses = assignments.addresses(gateway, class);
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
             Fault::new("InvalidParameters", "Coracle's gateway takes no parameters: remove the parametersRef")
         });
@@ -65,6 +76,7 @@ impl<'a> Parent<'a> {
             refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
             names_node: addresses.iter().flatten().flatten().any(|it| resolver.lookup.is_node_address(*it)),
             addresses: addresses.unwrap_or_default(),
+            range: addresses::range(class).ok().flatten(),
             client_certificate: certificate.transpose(),
         }
     }
@@ -107,23 +119,4 @@ impl<'a> Parent<'a> {
     pub(super) fn shares_gateway_with(&self, other: &Self) -> bool {
         std::ptr::eq(self.gateway, other.gateway)
     }
-}
-
-fn addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
-    let mut addresses = Vec::new();
-    for address in &gateway.spec.addresses {
-        match address.value.as_deref().map(str::parse).transpose() {
-            Ok(value) if address.r#type == "IPAddress" => addresses.push(value),
-            _ => {
-                let message = format!("Addresses must be of type IPAddress, not {}", address.r#type);
-                return Err(Fault::new("UnsupportedAddress", message));
-            }
-        }
-    }
-    if addresses.is_empty() {
-        addresses.push(None);
-    }
-    addresses.sort();
-    addresses.dedup();
-    Ok(addresses)
 }

@@ -395,6 +395,36 @@ fn a_gateway_is_programmed_at_addresses_that_nodes_have() {
 }
 
 #[test]
+fn gateways_of_a_class_with_a_range_have_an_address_each_and_keep_it() {
+    let (plain, secure) = (listener("l", 443, "HTTP", ""), listener("l", 443, "HTTPS", ""));
+    let mut world = World::with_gateway(json!({"listeners": [plain]}))
+        .gateway("a/kept", json!({"listeners": [secure]}))
+        .gateway("a/named", json!({"addresses": [{"value": "10.0.0.3"}], "listeners": [plain]}))
+        .gateway("a/copied", json!({"listeners": [plain]}));
+    for index in [2, 4] {
+        world.0[index]["status"] = json!({"addresses": [{"value": "10.0.0.2"}]});
+    }
+    let mut addresses_in = |range: &str| {
+        world.0[0]["metadata"]["annotations"] = json!({"gateway.coracle.dev/address-range": range});
+        let (writes, listening) = (world.writes(0), world.listeners().len());
+        let told = |name: &str| match writes[name]["addresses"][0]["value"].as_str() {
+            Some(address) => format!("{address}{}", world.faults(name, "")),
+            None => world.faults(name, ""),
+        };
+        (["g", "kept", "named", "copied"].map(told), listening)
+    };
+    // The first is the node's.
+    assert_eq!(
+        addresses_in("10.0.0.0/29"),
+        (["10.0.0.4", "10.0.0.2", "10.0.0.3", "10.0.0.5"].map(String::from), 4)
+    );
+    let none = "!Programmed:AddressNotAssigned";
+    assert_eq!(addresses_in("10.0.0.2/31"), ([none, "10.0.0.2", "10.0.0.3", none].map(String::from), 2));
+    let invalid = "!Accepted:InvalidParameters !Programmed:Invalid";
+    assert_eq!(addresses_in("10.0.0.2"), ([invalid; 4].map(String::from), 0));
+}
+
+#[test]
 fn listener_sets_follow_their_gateway_and_each_other() {
     let set = |host: &str| json!({"parentRef": {"name": "g", "namespace": "a"}, "listeners": [listener("l", 80, "HTTP", host)]});
     let gateway = json!({"allowedListeners": {"namespaces": {"from": "Same"}}, "listeners": [listener("l", 80, "HTTP", "g.test")]});

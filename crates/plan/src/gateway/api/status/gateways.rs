@@ -109,8 +109,14 @@ fn closed_port(listener: &ResolvedListener<'_>, nodes: &[GatewayNode]) -> Option
     }
 }
 
-/// One that the Gateway asks for must be a node's, or a loopback address, which every node has.
+/// One that the Gateway asks for must be a node's, of its class's range, or a loopback address, which every node has.
 fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAddr>, Fault> {
+    if parent.addresses.is_empty() {
+        return Err(Fault::new("AddressNotAssigned", "No address of the class's range is free"));
+    }
+    // Also while no node is Ready: a Gateway keeps only what its status has.
+    let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
+    let is_of_node = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
     let mut addresses = BTreeSet::new();
     for asked in &parent.addresses {
         match asked {
@@ -118,7 +124,7 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
                 return Err(Fault::new("AddressNotAssigned", "No node that is Ready runs a gateway"));
             }
             None => addresses.extend(nodes.iter().map(|node| node.address)),
-            Some(address) if nodes.iter().any(|node| node.address == *address || address.is_loopback()) => {
+            Some(address) if is_in_range(address) || is_of_node(address) => {
                 addresses.insert(*address);
             }
             Some(address) => {

@@ -1,0 +1,92 @@
+//! Where Gateways listen: at the addresses that they name, else at those of the nodes, or at one of their own where their
+//! class has a range. Statuses are the only state: a Gateway keeps what it has, and what is free goes to the oldest.
+
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::conditions::Fault;
+use super::objects::{Gateway, GatewayClass, Objects};
+use super::references::Lookup;
+use crate::object::annotation;
+
+/// On a GatewayClass: the addresses that its Gateways get, such as `127.0.2.0/24`.
+const RANGE: &str = "gateway.coracle.dev/address-range";
+
+/// The addresses that Gateways have got of their classes' ranges, by namespace and name.
+pub(super) struct Assignments<'a>(HashMap<(&'a str, &'a str), IpAddr>);
+
+impl<'a> Assignments<'a> {
+    pub(super) fn new(objects: &'a Objects, lookup: &dyn Lookup) -> Self {
+        let (mut asking, mut named_by_any) = (Vec::new(), HashSet::new());
+        for (gateway, class) in objects.our_gateways() {
+            let named = named(gateway).unwrap_or_default();
+            named_by_any.extend(named.iter().flatten().copied());
+            if let Some(range) = range(class).ok().flatten().filter(|_| named.contains(&None)) {
+                let kept = published(gateway).find(|it| range.contains(it) && !named.contains(&Some(*it)));
+                asking.push((gateway, range, kept));
+            }
+        }
+        asking.sort_by_key(|(gateway, ..)| gateway.seniority());
+        // A node's address is that of all Gateways without one of their own.
+        let mut taken = HashSet::new();
+        let mut take = |address: &IpAddr| taken.insert(*address) && !lookup.is_node_address(*address);
+        asking.iter_mut().for_each(|(.., kept)| *kept = kept.filter(&mut take));
+        let assigned = asking.into_iter().filter_map(|(gateway, range, kept)| {
+            let address =
+                kept.or_else(|| range.hosts().filter(|it| !named_by_any.contains(it)).find(&mut take))?;
+            Some(((gateway.namespace(), gateway.name()), address))
+        });
+        Self(assigned.collect())
+    }
+
+    /// Where a Gateway listens; `None` stands for the nodes' own addresses. Nowhere when its range is exhausted.
+    pub(super) fn addresses(
+        &self,
+        gateway: &Gateway,
+        class: &GatewayClass,
+    ) -> Result<Vec<Option<IpAddr>>, Fault> {
+        let named = named(gateway)?;
+        if range(class)?.is_none() {
+            return Ok(named);
+        }
+        let assigned = self.0.get(&(gateway.namespace(), gateway.name())).copied();
+        let all: Option<Vec<_>> = named.into_iter().map(|it| it.or(assigned).map(Some)).collect();
+        Ok(all.unwrap_or_default())
+    }
+}
+
+/// The range of a class, if it has one.
+pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
+    let invalid = |_| {
+        Fault::new("InvalidParameters", format!("The class's {RANGE} must be a range such as 127.0.2.0/24"))
+    };
+    annotation(&class.metadata, RANGE).map(str::parse).transpose().map_err(invalid)
+}
+
+/// What a Gateway asks for; `None` leaves the choice to us.
+fn named(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
+    let mut addresses = Vec::new();
+    for address in &gateway.spec.addresses {
+        match address.value.as_deref().map(str::parse).transpose() {
+            Ok(value) if address.r#type == "IPAddress" => addresses.push(value),
+            _ => {
+                let message = format!("Addresses must be of type IPAddress, not {}", address.r#type);
+                return Err(Fault::new("UnsupportedAddress", message));
+            }
+        }
+    }
+    if addresses.is_empty() {
+        addresses.push(None);
+    }
+    addresses.sort();
+    addresses.dedup();
+    Ok(addresses)
+}
+
+/// Those of its status.
+fn published(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
+    let entries = gateway.status["addresses"].as_array().into_iter().flatten();
+    entries.filter_map(|entry| entry["value"].as_str()?.parse().ok())
+}
