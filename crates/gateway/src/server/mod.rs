@@ -143,6 +143,8 @@ impl Server {
             Some(workers) => Arc::clone(workers),
             None => Arc::clone(self.workers.insert(Arc::new(Workers::start()?))),
         };
+        // Another node of this machine serves a Gateway's address. The stand-in may be a listener's port there.
+        let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
         let (address, settings) = (address.unwrap_or(self.address), &self.shared.settings);
         let bind = |port| workers.within(|| bind(SocketAddr::new(address, port)));
         let configured =
@@ -156,6 +158,9 @@ impl Server {
             }
             (Some(port), _) => bind(port),
             (None, Some((_, stand_in))) => bind(number).or_else(|error| {
+                if is_served(&error) {
+                    return Err(error);
+                }
                 let listener = bind(stand_in)?;
                 let message = format!(
                     "port {stand_in} of the gateway serves port {number}, which cannot be opened: {error}"
