@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::DataDirArg;
-
 /// The console that a master serves at /ui/.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Console")]
@@ -48,12 +46,9 @@ pub struct UiArgs {
     /// Stay and forward this port of 127.0.0.1 to the server; default: any port, for a server on another machine.
     #[arg(long, conflicts_with = "direct")]
     pub port: Option<u16>,
-    /// The cluster; default: that of the data directory.
-    #[arg(long, env = "KUBECONFIG")]
-    pub kubeconfig: Option<PathBuf>,
-    /// Where the cluster's state lives.
+    /// Which cluster.
     #[command(flatten)]
-    pub dir: DataDirArg,
+    pub cluster: super::ClusterArgs,
 }
 
 fn url(text: &str) -> Result<String, &'static str> {

@@ -11,9 +11,9 @@ use ipnet::IpNet;
 /// `coracle gateway`.
 #[derive(Debug, Args)]
 pub struct GatewayAlone {
-    /// How to reach the API server.
-    #[arg(long, env = "KUBECONFIG")]
-    pub kubeconfig: PathBuf,
+    /// The API server.
+    #[command(flatten)]
+    pub remote: super::Remote,
     /// Name of the node; default: the host name.
     #[arg(long)]
     pub node_name: Option<String>,

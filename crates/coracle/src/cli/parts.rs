@@ -37,9 +37,9 @@ pub struct ControllerManagerAlone {
 /// `coracle proxy`.
 #[derive(Debug, Args)]
 pub struct ProxyAlone {
-    /// How to reach the API server.
-    #[arg(long, env = "KUBECONFIG")]
-    pub kubeconfig: PathBuf,
+    /// The API server.
+    #[command(flatten)]
+    pub remote: Remote,
     /// Name of the node; default: the host name.
     #[arg(long)]
     pub node_name: Option<String>,

@@ -1,11 +1,9 @@
 //! `coracle run`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::DataDirArg;
 use super::nodes::duration;
 
 /// `coracle run`.
@@ -50,12 +48,9 @@ pub struct RunArgs {
     /// How long to wait for the application to answer.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub timeout: Duration,
-    /// The cluster; default: that of the data directory.
-    #[arg(long, env = "KUBECONFIG")]
-    pub kubeconfig: Option<PathBuf>,
-    /// Where the cluster's state lives.
+    /// Which cluster.
     #[command(flatten)]
-    pub dir: DataDirArg,
+    pub cluster: super::ClusterArgs,
     /// Arguments of the program.
     #[arg(last = true)]
     pub arguments: Vec<String>,

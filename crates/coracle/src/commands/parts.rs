@@ -41,7 +41,7 @@ pub(super) async fn scheduler(arguments: Remote) -> Result<()> {
 }
 
 pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
-    let client = coracle_client::remote(&arguments.kubeconfig, &agent("proxy")).await?;
+    let client = coracle_client::remote(&arguments.remote.kubeconfig, &agent("proxy")).await?;
     let config = coracle_proxy::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         network_endpoint: unix_path(&arguments.network_endpoint)?,
@@ -56,7 +56,7 @@ pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
 }
 
 pub(super) async fn gateway(arguments: GatewayAlone) -> Result<()> {
-    let client = coracle_client::remote(&arguments.kubeconfig, &agent("gateway")).await?;
+    let client = coracle_client::remote(&arguments.remote.kubeconfig, &agent("gateway")).await?;
     let config = coracle_gateway::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         node_ip: arguments.node_ip,

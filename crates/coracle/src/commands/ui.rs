@@ -24,7 +24,6 @@ use tokio_rustls::TlsConnector;
 
 use super::told_to_stop;
 use crate::cli::UiArgs;
-use crate::images::kubeconfig_path;
 
 /// How long a server may take to answer a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +36,7 @@ const MISDIRECTED: &[u8] =
     b"HTTP/1.1 421 Misdirected Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 pub(super) async fn run(arguments: UiArgs) -> Result<()> {
-    let kubeconfig = kubeconfig_path(arguments.kubeconfig.as_deref(), &arguments.dir.data_dir);
+    let kubeconfig = arguments.cluster.kubeconfig_path();
     let client = coracle_client::remote(&kubeconfig, &crate::server::agent("ui")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
     let answer = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::objects::{Application, MANAGED_BY};
 use super::told_to_stop;
 use crate::cli::{DryRun, Output, RunArgs};
-use crate::images::{join_registry, kubeconfig_path, open_images, puller};
+use crate::images::{join_registry, open_images, puller};
 
 /// How often a watched file is looked at. It is taken when it was the same twice, so not while it is written.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
@@ -37,10 +37,10 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
         let image = image(&application, &arguments, file.map(read_module).transpose()?.as_deref());
         return print(&application.objects(&image), arguments.output);
     }
-    let kubeconfig = kubeconfig_path(arguments.kubeconfig.as_deref(), &arguments.dir.data_dir);
+    let kubeconfig = arguments.cluster.kubeconfig_path();
     let client = coracle_client::remote(&kubeconfig, &crate::server::agent("run")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
-    let registry = puller(open_images(None)?, &arguments.dir.data_dir);
+    let registry = puller(open_images(None)?, &arguments.cluster.dir.data_dir);
     let credentials = if is_file { join_registry(&registry, &kubeconfig)? } else { Credentials::default() };
     let application = Application::new(&arguments, client.default_namespace())?;
     let deployer = Deployer { arguments: &arguments, application, client, registry, credentials };
