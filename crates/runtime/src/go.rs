@@ -11,14 +11,13 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use wasmparser::{Data, DataKind, Operator, Parser, Payload};
+use memchr::memmem;
+use wasmparser::{Data, DataKind, ElementItems, Operator, Parser, Payload, TypeRef};
 
 /// The goroutine that `Notify` starts, and what `Stop` calls to wait for that one.
 const WAITING: [&str; 2] = ["os/signal.loop", "os/signal.signalWaitUntilIdle"];
 /// Every program has this function, and it does nothing: its code shows how one of Go returns.
 const EMPTY: &str = "runtime.publicationBarrier";
-/// A custom section of Go's linker.
-const BUILD_ID: &str = "go:buildid";
 /// How the table begins: its version, the size of an instruction and that of a pointer.
 const TABLE_MAGIC: [u8; 8] = [0xf1, 0xff, 0xff, 0xff, 0, 0, 1, 8];
 /// Where its header has the number of functions, and the offsets of their names and of their entries.
@@ -29,12 +28,14 @@ const NOP: u8 = 0x01;
 
 /// The module with those functions emptied, if it has any. All else keeps its place.
 pub(crate) fn without_signal_loop(wasm: &[u8]) -> Cow<'_, [u8]> {
-    GoModule::read(wasm).and_then(|module| module.emptied(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
+    let module = memmem::find(wasm, WAITING[0].as_bytes()).and_then(|_| GoModule::read(wasm));
+    module.and_then(|module| module.emptied(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
 }
 
 /// What is needed of a module that Go has linked.
 struct GoModule {
-    /// Where the body of each function is in the module.
+    /// Where the body of each function is in the module, in the order of its table for indirect calls. That is Go's
+    /// order even after `wasm-opt` has sorted and merged the code.
     bodies: Vec<Range<usize>>,
     /// The beginning of its memory, as the data segments fill it.
     memory: Vec<u8>,
@@ -42,15 +43,17 @@ struct GoModule {
 
 impl GoModule {
     fn read(wasm: &[u8]) -> Option<Self> {
-        let mut payloads = Parser::new(0).parse_all(wasm).map_while(Result::ok);
-        // It follows the header at once.
-        payloads
-            .nth(1)
-            .filter(|it| matches!(it, Payload::CustomSection(section) if section.name() == BUILD_ID))?;
         let mut module = Self { bodies: Vec::new(), memory: Vec::new() };
-        for payload in payloads {
-            match payload {
-                Payload::CodeSectionEntry(body) => module.bodies.push(body.range()),
+        // Imported functions come first, and have no body.
+        let (mut functions, mut elements) = (Vec::new(), None);
+        for payload in Parser::new(0).parse_all(wasm) {
+            match payload.ok()? {
+                Payload::ImportSection(imports) => {
+                    let imports = imports.into_imports().map_while(Result::ok);
+                    functions.extend(imports.filter(|it| matches!(it.ty, TypeRef::Func(_))).map(|_| 0..0));
+                }
+                Payload::ElementSection(segments) => elements = segments.into_iter().next(),
+                Payload::CodeSectionEntry(body) => functions.push(body.range()),
                 Payload::DataSection(segments) => {
                     for segment in segments {
                         // The linker leaves out runs of zeros, but the table lies among the first data.
@@ -59,6 +62,10 @@ impl GoModule {
                 }
                 _ => {}
             }
+        }
+        let ElementItems::Functions(indexes) = elements?.ok()?.items else { return None };
+        for index in indexes {
+            module.bodies.push(functions.get(usize::try_from(index.ok()?).ok()?)?.clone());
         }
         Some(module)
     }
@@ -77,7 +84,7 @@ impl GoModule {
 
     fn emptied(&self, wasm: &[u8]) -> Option<Vec<u8>> {
         // A program may carry another one as data.
-        let mut tables = memchr::memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|at| &self.memory[at..]);
+        let mut tables = memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|at| &self.memory[at..]);
         let table = tables.find(|table| number(table, COUNT_AT) == Some(self.bodies.len()))?;
         let body = |name| {
             let mut bodies = self.bodies.iter().enumerate();
@@ -98,7 +105,7 @@ impl GoModule {
     }
 }
 
-/// Whether a function has this name; `None` where the table is damaged. Entries are in the order of the code. Each is
+/// Whether a function has this name; `None` where the table is damaged. Each entry is
 /// two numbers, of which the second leads to a record whose second number leads to the name.
 fn is_named(table: &[u8], function: usize, name: &str) -> Option<bool> {
     let entries = table.get(number(table, ENTRIES_AT)?..)?;
@@ -140,7 +147,7 @@ mod tests {
     fn a_damaged_table_changes_nothing() {
         let wasm = guest();
         let mut module = GoModule::read(&wasm).unwrap();
-        let table = memchr::memmem::find(&module.memory, &TABLE_MAGIC).unwrap();
+        let table = memmem::find(&module.memory, &TABLE_MAGIC).unwrap();
         for at in [0, COUNT_AT, NAMES_AT, ENTRIES_AT].map(|field| table + field + 3) {
             module.memory[at] ^= 0x7f;
             assert!(module.emptied(&wasm).is_none());
