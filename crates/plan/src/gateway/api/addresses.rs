@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 use super::conditions::Fault;
 use super::objects::{Gateway, GatewayClass, Objects};
@@ -57,12 +57,14 @@ impl<'a> Assignments<'a> {
     }
 }
 
-/// The range of a class, if it has one.
+/// The range of a class, if it has one. As those of load balancers it is of IPv4.
 pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
-    let invalid = |_| {
-        Fault::new("InvalidParameters", format!("The class's {RANGE} must be a range such as 127.0.2.0/24"))
+    let parse = |text: &str| {
+        let range = text.parse::<Ipv4Net>().ok().filter(|range| !range.network().is_unspecified());
+        let message = format!("The class's {RANGE} must be a range of IPv4, such as 127.0.2.0/24");
+        range.map(IpNet::V4).ok_or_else(|| Fault::new("InvalidParameters", message))
     };
-    annotation(&class.metadata, RANGE).map(str::parse).transpose().map_err(invalid)
+    annotation(&class.metadata, RANGE).map(parse).transpose()
 }
 
 /// What a Gateway asks for; `None` leaves the choice to us.
@@ -86,7 +88,7 @@ fn named(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
 }
 
 /// Those of its status.
-fn published(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
+pub(super) fn published(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
     let entries = gateway.status["addresses"].as_array().into_iter().flatten();
     entries.filter_map(|entry| entry["value"].as_str()?.parse().ok())
 }

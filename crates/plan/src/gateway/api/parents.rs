@@ -24,7 +24,7 @@ pub(super) struct Parent<'a> {
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
     /// That of its class.
-    pub(super) range: Option<IpNet>,
+    pub(super) range: Result<Option<IpNet>, Fault>,
     /// Whether it names a node's address, where it meets the Gateways that name none.
     names_node: bool,
     /// What the Gateway presents to backends.
@@ -76,7 +76,7 @@ impl<'a> Parent<'a> {
             refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
             names_node: addresses.iter().flatten().flatten().any(|it| resolver.lookup.is_node_address(*it)),
             addresses: addresses.unwrap_or_default(),
-            range: addresses::range(class).ok().flatten(),
+            range: addresses::range(class),
             client_certificate: certificate.transpose(),
         }
     }

@@ -421,7 +421,13 @@ fn gateways_of_a_class_with_a_range_have_an_address_each_and_keep_it() {
     let none = "!Programmed:AddressNotAssigned";
     assert_eq!(addresses_in("10.0.0.2/31"), ([none, "10.0.0.2", "10.0.0.3", none].map(String::from), 2));
     let invalid = "!Accepted:InvalidParameters !Programmed:Invalid";
-    assert_eq!(addresses_in("10.0.0.2"), ([invalid; 4].map(String::from), 0));
+    let remembered = format!("10.0.0.2{invalid}");
+    for mistyped in ["10.0.0.2", "0.0.0.0/0", "fd00::/64"] {
+        assert_eq!(
+            addresses_in(mistyped),
+            ([invalid, &remembered, invalid, &remembered].map(String::from), 0)
+        );
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::patch::StatusPatch;
 use crate::action::Kind;
+use crate::gateway::api::addresses::published;
 use crate::gateway::api::conditions::{Fault, because, condition, unless};
 use crate::gateway::api::hosts;
 use crate::gateway::api::listeners::ResolvedListener;
@@ -44,7 +45,7 @@ pub(super) fn of_parent(
         ),
         None => unless("Accepted", refusal.as_ref()),
     };
-    let pending = own.iter().filter(|it| it.is_served()).find_map(|it| closed_port(it, nodes));
+    let pending = own.iter().filter(|it| it.is_served()).find_map(|it| closed_port(it, parent, nodes));
     if let Some(set) = parent.set {
         let conditions = [accepted, unless("Programmed", refusal.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
@@ -56,6 +57,8 @@ pub(super) fn of_parent(
     let mut conditions =
         vec![accepted, unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
+    // When a mistyped range is put right, no Gateway must get another's address.
+    let addresses = if parent.range.is_ok() { addresses } else { Ok(published(parent.gateway).collect()) };
     let addresses = addresses.iter().flatten().take(ADDRESSES_MAX);
     let status = json!({
         "conditions": conditions,
@@ -73,7 +76,7 @@ fn of_listener(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode
         Some(fault) => {
             Some(conflict.cloned().unwrap_or_else(|| Fault { reason: "Invalid", ..fault.clone() }))
         }
-        None => closed_port(listener, nodes),
+        None => closed_port(listener, &translation.parents[listener.parent], nodes),
     };
     let unavailable = unprogrammed.clone().filter(|it| it.reason == "AddressNotUsable");
     let refusal =
@@ -99,13 +102,18 @@ fn of_listener(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode
 }
 
 /// Why no node serves the listener's port.
-fn closed_port(listener: &ResolvedListener<'_>, nodes: &[GatewayNode]) -> Option<Fault> {
+fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[GatewayNode]) -> Option<Fault> {
     let port = listener.spec.port;
     // A node that has not tried yet has no entry, which orders before a failure.
     match nodes.iter().map(|node| node.ports.0.get(&port)).max().flatten() {
         Some(Some(_)) => None,
         Some(None) => Some(Fault::new("AddressNotUsable", format!("No node can open port {port}"))),
-        None => Some(Fault::new("Pending", format!("No node has opened port {port} yet"))),
+        None => {
+            let range = parent.range.iter().flatten();
+            let hint: String =
+                range.map(|range| format!("; its machine must have the range {range}")).collect();
+            Some(Fault::new("Pending", format!("No node has opened port {port} yet{hint}")))
+        }
     }
 }
 
@@ -115,7 +123,7 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
         return Err(Fault::new("AddressNotAssigned", "No address of the class's range is free"));
     }
     // Also while no node is Ready: a Gateway keeps only what its status has.
-    let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
+    let is_in_range = |it: &IpAddr| matches!(parent.range, Ok(Some(range)) if range.contains(it));
     let is_of_node = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
     let mut addresses = BTreeSet::new();
     for asked in &parent.addresses {
