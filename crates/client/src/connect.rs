@@ -77,7 +77,23 @@ where
     kube::Client::new(service, DEFAULT_NAMESPACE)
 }
 
-/// A client of the server that the kubeconfig file's current context names.
+/// Reads a kubeconfig file, or merges a list of them as kubectl does with `KUBECONFIG`: those that are missing are skipped, and
+/// the first that sets a value wins.
+///
+/// # Errors
+/// When one cannot be read, or none is there.
+pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
+    let mut files: Vec<_> = std::env::split_paths(list).filter(|file| file.exists()).collect();
+    if files.is_empty() || list.exists() {
+        files = vec![list.to_owned()];
+    }
+    files.iter().try_fold(Kubeconfig::default(), |merged, file| {
+        let unusable = |source| Error::Kubeconfig { place: file.display().to_string(), source };
+        Kubeconfig::read_from(file).and_then(|next| merged.merge(next)).map_err(unusable)
+    })
+}
+
+/// A client of the server that the current context names; see [`read_kubeconfig`].
 ///
 /// Must be called inside a tokio runtime. Upgrading requests do not work through it: it speaks HTTP/2 where the
 /// server does.
@@ -86,7 +102,7 @@ where
 /// When the file cannot be read or its credentials cannot be used. The server is not contacted.
 pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client, Error> {
     let unusable = |source| Error::Kubeconfig { place: kubeconfig.display().to_string(), source };
-    let read = Kubeconfig::read_from(kubeconfig).map_err(unusable)?;
+    let read = read_kubeconfig(kubeconfig)?;
     let config = kube::Config::from_custom_kubeconfig(read, &KubeConfigOptions::default()).await;
     let config = config.map_err(unusable)?;
     let server = config.cluster_url.to_string();
@@ -162,4 +178,26 @@ fn over(mut config: kube::Config, failover: Failover, user_agent: &str) -> Resul
 /// A user agent with characters that HTTP refuses becomes `coracle`.
 fn agent_value(user_agent: &str) -> HeaderValue {
     HeaderValue::from_str(user_agent).unwrap_or_else(|_| HeaderValue::from_static("coracle"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_list_of_kubeconfigs_is_merged() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = "current-context: b\nclusters: [{name: c, cluster: {server: 'https://a.test'}}]";
+        for (name, text) in
+            [("empty", ""), ("context", "current-context: a"), ("with:colon", cluster), ("cluster", cluster)]
+        {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        let read = |names: &[&str]| {
+            let list: Vec<_> = names.iter().map(|name| dir.path().join(name).display().to_string()).collect();
+            let config = super::read_kubeconfig(list.join(":").as_ref()).ok()?;
+            Some((config.current_context?, config.clusters.len()))
+        };
+        assert_eq!(read(&["missing", "empty", "context", "cluster"]), Some(("a".to_owned(), 1)));
+        assert_eq!(read(&["with:colon"]), Some(("b".to_owned(), 1)));
+        assert!(super::read_kubeconfig(&dir.path().join("missing")).is_err());
+    }
 }

@@ -26,7 +26,7 @@ pub mod load;
 use std::error::Error;
 
 pub use api_servers::ApiServers;
-pub use connect::{in_process, remote, remote_as, remote_over};
+pub use connect::{in_process, read_kubeconfig, remote, remote_as, remote_over};
 pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription};
 
 /// An error and its sources as one line.

@@ -64,17 +64,9 @@ pub fn pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
-/// The kubeconfig to use: the first that is there of a list such as `KUBECONFIG`, or without a list that of the data directory.
+/// The kubeconfig to use, which may be a list: the one that is given, or else that of the data directory.
 pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf {
-    let listed: Vec<PathBuf> =
-        given.into_iter().flat_map(std::env::split_paths).filter(|it| !it.as_os_str().is_empty()).collect();
-    // One that is mistyped must not lead to another cluster.
-    listed
-        .iter()
-        .find(|path| path.is_file())
-        .or(listed.first())
-        .cloned()
-        .unwrap_or_else(|| data_dir.join("kubeconfig"))
+    given.filter(|it| !it.as_os_str().is_empty()).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
 }
 
 /// Lets `puller` reach the registry of the cluster that a kubeconfig names, and says who its user is there.
@@ -93,8 +85,7 @@ pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Creden
 /// # Errors
 /// When the file cannot be read, or names no server.
 pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
-    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    let config: Value = serde_saphyr::from_str(&text).with_context(|| path.display().to_string())?;
+    let config = serde_json::to_value(coracle_client::read_kubeconfig(path)?)?;
     let named = |list: &str, name: &Value| {
         let entries = config.get(list)?.as_array()?;
         entries.iter().find(|entry| entry.get("name") == Some(name))
@@ -104,15 +95,13 @@ pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
     let cluster =
         named("clusters", &context["cluster"]).map(|entry| &entry["cluster"]).unwrap_or(&Value::Null);
     let user = named("users", &context["user"]).map(|entry| &entry["user"]).unwrap_or(&Value::Null);
-    let folder = path.parent().unwrap_or(Path::new("."));
     let pem = |of: &Value, key: &str| -> Result<Option<String>> {
         if let Some(data) = of.get(format!("{key}-data")).and_then(Value::as_str) {
             let bytes = base64::engine::general_purpose::STANDARD.decode(data);
             return Ok(Some(String::from_utf8(bytes.with_context(|| format!("{key}-data"))?)?));
         }
         let Some(file) = of.get(key).and_then(Value::as_str) else { return Ok(None) };
-        let file = folder.join(file);
-        Ok(Some(std::fs::read_to_string(&file).with_context(|| file.display().to_string())?))
+        Ok(Some(std::fs::read_to_string(file).with_context(|| file.to_owned())?))
     };
     let url = cluster.get("server").and_then(Value::as_str);
     let url = url.with_context(|| format!("{} names no server", path.display()))?.to_owned();

@@ -24,6 +24,7 @@ mod volume;
 
 use std::path::PathBuf;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -152,6 +153,11 @@ fn default_data_dir() -> PathBuf {
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
         .map_or_else(|| PathBuf::from("coracle-data"), |base| base.join("coracle"))
+}
+
+/// Also takes an empty one, which in `KUBECONFIG` stands for none.
+fn any_path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use anyhow::{Context as _, Result};
 
 use crate::cli::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 use crate::controls::{Controls, Fault, RequestFault, RequestMatch};
-use crate::images::kubeconfig_path;
 use crate::server::agent;
 
 pub(super) async fn run(command: ControlCommand) -> Result<()> {
@@ -29,8 +28,7 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
 async fn connect(cluster: TargetCluster) -> Result<Controls> {
     let given = cluster.kubeconfig.filter(|path| !path.as_os_str().is_empty());
     let given = given.context("name the cluster with --kubeconfig or KUBECONFIG")?;
-    let kubeconfig = kubeconfig_path(Some(&given), &given);
-    Ok(Controls::new(coracle_client::remote(&kubeconfig, &agent("controls")).await?))
+    Ok(Controls::new(coracle_client::remote(&given, &agent("controls")).await?))
 }
 
 async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {

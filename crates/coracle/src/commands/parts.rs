@@ -4,7 +4,6 @@ use anyhow::{Context as _, Result};
 use coracle_client::Informers;
 use coracle_client::leader::{Durations, Elector};
 use coracle_pki::tokens::{LEGACY_ISSUER, Signer};
-use kube::config::Kubeconfig;
 use tokio_util::sync::CancellationToken;
 
 use super::nodes::unix_path;
@@ -115,7 +114,7 @@ pub(super) async fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> 
 /// The authority of the cluster that the kubeconfig names, PEM: what pods are told to trust.
 fn authority(arguments: &Remote) -> Result<String> {
     use base64::Engine as _;
-    let config = Kubeconfig::read_from(&arguments.kubeconfig)?;
+    let config = coracle_client::read_kubeconfig(&arguments.kubeconfig)?;
     let cluster = config.clusters.into_iter().find_map(|c| c.cluster).unwrap_or_default();
     if let Some(file) = cluster.certificate_authority {
         return std::fs::read_to_string(&file).with_context(|| file);

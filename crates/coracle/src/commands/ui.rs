@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -107,7 +107,8 @@ impl Upstream {
     async fn of(kubeconfig: &Path) -> Result<Self> {
         let options = KubeConfigOptions::default();
         let mut config =
-            kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(kubeconfig)?, &options).await?;
+            kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(kubeconfig)?, &options)
+                .await?;
         config.auth_info = Default::default();
         let url = &config.cluster_url;
         let host = url.host().context("the kubeconfig names no host")?.trim_matches(['[', ']']).to_owned();

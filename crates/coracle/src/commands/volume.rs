@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::client::ConfigExt as _;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 use kube::runtime::wait::await_condition;
 use serde_json::{Value, json};
 use tokio_util::io::ReaderStream;
@@ -58,7 +58,8 @@ impl<'a> Claim<'a> {
         let path = arguments.cluster.kubeconfig_path();
         let client = coracle_client::remote(&path, &crate::server::agent("volume")).await?;
         let options = KubeConfigOptions::default();
-        let config = kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(&path)?, &options).await?;
+        let config =
+            kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(&path)?, &options).await?;
         let namespace = arguments.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
         Ok(Self { client, config, namespace, name: &arguments.claim })
     }

@@ -43,9 +43,8 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     all.push(findings::disk(dir, disk(dir)));
     all.extend(findings::limits(&limits()));
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let server = crate::images::of_kubeconfig(&kubeconfig).map(|(registry, _)| registry.url);
-    let server = server
-        .unwrap_or_else(|_| format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port)));
+    let server = server_of(&kubeconfig)
+        .unwrap_or_else(|| format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port)));
     all.push(findings::proxy(&server, &Matcher::from_env()));
     match dir.exists().then(|| certificates(dir)) {
         Some(Ok(found)) => all.extend(findings::certificates(&found, now)),
@@ -53,7 +52,7 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
         None => {}
     }
     let mut server_time = None;
-    if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.is_some() {
+    if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.as_ref() == Some(&kubeconfig) {
         let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, nodes(&kubeconfig, &mut server_time)).await;
         all.extend(findings::cluster(&server, nodes.context("no answer").flatten()));
     }
@@ -104,6 +103,14 @@ fn limits() -> Limits {
         memory_maps: setting("max_map_count"),
         overcommit_mode: setting("overcommit_memory"),
     }
+}
+
+/// The server of the current context.
+fn server_of(kubeconfig: &Path) -> Option<String> {
+    let config = coracle_client::read_kubeconfig(kubeconfig).ok()?;
+    let current = config.current_context?;
+    let context = config.contexts.into_iter().find(|it| it.name == current)?.context?;
+    config.clusters.into_iter().find(|it| it.name == context.cluster)?.cluster?.server
 }
 
 /// The cluster's Nodes. A refusal tells the server's time too.
