@@ -65,6 +65,7 @@ export async function request(path: string, options: RequestOptions = {}): Promi
       signal,
       redirect,
       credentials: "omit",
+      cache: "no-store",
     });
   } catch (error) {
     throw signal?.aborted ? error : new ApiError(0, "The API server does not answer.");

@@ -125,8 +125,14 @@ export function watchSpec(resource: Resource & { verbs?: string[] }, form: Form,
   };
 }
 
-function useWatch<T>(spec: WatchSpec | undefined): Collection<T> {
+/** One collection; without a spec an empty one. */
+export function useWatch<T>(spec: WatchSpec | undefined): Collection<T> {
   return useWatches<T>(spec ? [spec] : [])[0] ?? EMPTY;
+}
+
+/** Starts the watch that a view is about to read. */
+export function prefetch(spec: WatchSpec): void {
+  entryFor(JSON.stringify(spec));
 }
 
 /** A watch starts as soon as a rendering asks for it, so that the request runs while the page is laid out. */

@@ -1,11 +1,11 @@
 /** The first view: what is broken and why, what runs and where it answers, its traffic, and what is left. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
-import { memo, useDeferredValue } from "react";
+import { memo } from "react";
 import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
 import { type Numbers, useHistory } from "../charts/useHistory";
-import { Badge, Card, Empty, ErrorNotice, Loading, Page } from "../components";
+import { Badge, Card, Empty, ErrorNotice, Loading, Page, useAfterPaint } from "../components";
 import { useNamespace } from "../session/namespace";
 import { DeployButton } from "../wasm/DropTarget";
 import { ApplicationTable } from "./ApplicationTable";
@@ -21,7 +21,7 @@ export function Overview() {
   const numbers = useHistory(["route", "namespace"], namespace);
   const nodeNumbers = useHistory(["node"]);
   // What lies below the table is drawn after it.
-  const isSettled = useDeferredValue(!loading);
+  const isSettled = useAfterPaint(!loading, false);
   const actions = (
     <>
       <RangeSelect />

@@ -3,7 +3,7 @@ import { useEffect, useMemo, useState } from "react";
 import { useCan } from "../api/access";
 import type { ApiError } from "../api/client";
 import { findById, useDiscovery } from "../api/discovery";
-import { type Selection, useList } from "../api/hooks";
+import { type Selection, useList, useWatch } from "../api/hooks";
 import * as resources from "../api/resources";
 import type {
   Claim,
@@ -17,6 +17,7 @@ import type {
   Service,
   Workload,
 } from "../diagnosis/objects";
+import { surveyedLists } from "./lists";
 import { useSliced } from "./sliced";
 import { type Inventory, type Survey, survey } from "./survey";
 
@@ -37,15 +38,16 @@ const NOT_YET: LiveSurvey = { applications: [], problems: [], inventory: {}, loa
 export function useSurvey(namespace: string): LiveSurvey {
   const scope = { namespace };
   const { resources: served } = useDiscovery();
+  const specs = surveyedLists(namespace);
   const core = {
-    pods: useList<Pod>(resources.PODS, scope),
-    deployments: useList<Workload>(resources.DEPLOYMENTS, scope),
-    statefulSets: useList<Workload>(resources.STATEFUL_SETS, scope),
-    daemonSets: useList<Workload>(resources.DAEMON_SETS, scope),
-    jobs: useList<Workload>(resources.JOBS, scope),
-    cronJobs: useList<Workload>(resources.CRON_JOBS, scope),
-    services: useList<Service>(resources.SERVICES, scope),
-    ingresses: useList<Ingress>(resources.INGRESSES, scope),
+    pods: useWatch<Pod>(specs.pods),
+    deployments: useWatch<Workload>(specs.deployments),
+    statefulSets: useWatch<Workload>(specs.statefulSets),
+    daemonSets: useWatch<Workload>(specs.daemonSets),
+    jobs: useWatch<Workload>(specs.jobs),
+    cronJobs: useWatch<Workload>(specs.cronJobs),
+    services: useWatch<Service>(specs.services),
+    ingresses: useWatch<Ingress>(specs.ingresses),
   };
   const httpRoutes = useIfAllowed<HttpRoute>(findById(served, "httproutes.gateway.networking.k8s.io"), scope);
   // A route's Gateway is often in another namespace.
@@ -62,8 +64,8 @@ export function useSurvey(namespace: string): LiveSurvey {
     ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, known<unknown>(list)])),
     httpRoutes,
     gateways,
-    claims: known(useList<Claim>(resources.CLAIMS, scope)),
-    warnings: known(useList<Event>(resources.EVENTS, { namespace, fieldSelector: "type=Warning" })),
+    claims: known(useWatch<Claim>(specs.claims)),
+    warnings: known(useWatch<Event>(specs.warnings)),
     secrets: useIfAllowed<Secret>(hasTls ? resources.SECRETS : undefined, {
       namespace,
       fieldSelector: "type=kubernetes.io/tls",

@@ -1,6 +1,7 @@
 /** The design system: views import from here. A module is loaded only with the views that use it. */
 
 export * from "./Age";
+export * from "./afterPaint";
 export * from "./controls";
 export * from "./count";
 export * from "./Dialog";

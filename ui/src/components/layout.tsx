@@ -1,5 +1,5 @@
 /** Pages, cards and the small things that show state. */
-import type { ReactNode } from "react";
+import { type ReactNode, useEffect } from "react";
 
 /** What a colour means. It is never the only sign of it. */
 export type Tone = "neutral" | "info" | "ok" | "warn" | "bad";
@@ -16,11 +16,18 @@ interface PageProps {
   children: ReactNode;
 }
 
+/** Names the browser's tab. */
+export function useTitle(title: string): void {
+  useEffect(() => {
+    document.title = `${title} · Coracle`;
+  }, [title]);
+}
+
 /** The frame of every view; it also names the browser's tab. */
 export function Page({ title, parent, status, actions, fill, children }: PageProps) {
+  useTitle(title);
   return (
     <div className={fill ? "page fill" : "page"}>
-      <title>{`${title} · Coracle`}</title>
       <header className="page-header">
         <div className="page-title">
           {parent && <div className="page-parent">{parent}</div>}

@@ -1,12 +1,23 @@
 /** The objects of one resource. */
 import { Plus, SearchX } from "lucide-react";
-import { useDeferredValue, useEffect, useMemo, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 import { Link, useSearchParams } from "wouter";
 import { useCan } from "../api/access";
 import type { DiscoveredResource } from "../api/discovery";
 import { useTable } from "../api/hooks";
 import { listRoute, resourceId } from "../api/resources";
-import { Badge, deferred, Empty, ErrorNotice, formatCount, Loading, Page, SearchField, Toggle } from "../components";
+import {
+  Badge,
+  deferred,
+  Empty,
+  ErrorNotice,
+  formatCount,
+  Loading,
+  Page,
+  SearchField,
+  Toggle,
+  useAfterPaint,
+} from "../components";
 import { useNamespace } from "../session/namespace";
 import { iconOf } from "../shell/navigation";
 import { filterRows, pluralTitle, shownColumns } from "./columns";
@@ -32,7 +43,7 @@ function List({ resource }: { resource: DiscoveredResource }) {
     () => shownColumns(table.columns, { wide, namespace: namespace === "" }),
     [table.columns, wide, namespace],
   );
-  const applied = useDeferredValue(filter);
+  const applied = useAfterPaint(filter);
   const rows = useMemo(() => filterRows(table.items, applied), [table.items, applied]);
   const mayCreate =
     useCan("create", resource, { namespace }) !== false &&

@@ -2,10 +2,10 @@
 import "./logs.css";
 import type { Pod } from "kubernetes-types/core/v1";
 import { Download, ScrollText } from "lucide-react";
-import { useDeferredValue, useEffect, useMemo, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 import { useSearchParams } from "wouter";
 import type { Stored } from "../api/types";
-import { Button, Empty, ErrorNotice, Notice, SearchField, Select, Toggle } from "../components";
+import { Button, Empty, ErrorNotice, Notice, SearchField, Select, Toggle, useAfterPaint } from "../components";
 import { podContainers } from "../objects/pod";
 import { useStore } from "../store";
 import { LogLines } from "./LogLines";
@@ -30,7 +30,7 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
   const { lines, error } = useTail(sources.slice(0, SOURCES_MAX), `${container} ${previous}`, () =>
     setFrozen(undefined),
   );
-  const search = useDeferredValue(typed).toLowerCase();
+  const search = useAfterPaint(typed).toLowerCase();
   const all = frozen ?? lines;
   const shown = useMemo(
     () => (search ? all.filter(({ text }) => text.toLowerCase().includes(search)) : all),

@@ -3,20 +3,20 @@ import "./sign-in.css";
 import { useState } from "react";
 import { json } from "../api/client";
 import { useAction, useAsync } from "../api/hooks";
-import { Button, ErrorNotice, TextField } from "../components";
+import { Button, ErrorNotice, TextField, useTitle } from "../components";
 import logo from "../shell/logo.svg";
 import { useStore } from "../store";
 import { attempt, signInWithToken, startOidc } from "./session";
 
 /** Offers the ways to sign in that the server has. */
 export default function SignIn() {
+  useTitle("Sign in");
   const { error } = useStore(attempt);
   const [pasted, setPasted] = useState("");
   const config = useAsync("config", (signal) => json<{ oidc: boolean }>("/ui/api/config", { signal })).value;
   const oidc = useAction();
   return (
     <main className="sign-in">
-      <title>Sign in · Coracle</title>
       <div className="card stack">
         <img src={logo} alt="" width={40} height={40} />
         <h1>Sign in to Coracle</h1>

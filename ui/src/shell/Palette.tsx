@@ -107,6 +107,9 @@ interface PickerProps {
   onClose: () => void;
 }
 
+// A browser heeds `autofocus` once in the life of a page.
+const focus = (input: HTMLInputElement | null) => input?.focus();
+
 /** A combobox in a dialog. The first entry is active even if it arrives after the last key, so Enter always works. */
 function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
   const [moved, setMoved] = useState(0);
@@ -124,7 +127,7 @@ function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
           <div className="palette-input">
             <Search />
             <Aria.Input
-              autoFocus
+              ref={focus}
               role="combobox"
               aria-label={label}
               aria-expanded={active >= 0}

@@ -31,9 +31,13 @@ export function Shell({ children }: { children: ReactNode }) {
   useShortcuts(setOverlay);
   // biome-ignore lint/correctness/useExhaustiveDependencies: each new view starts at its top
   useEffect(() => {
-    main.current?.scrollTo(0, 0);
-    // The link that had the focus may be gone with the last view.
-    if (document.activeElement === document.body) main.current?.focus();
+    // Both need a layout, which the frame needs anyway.
+    const frame = requestAnimationFrame(() => {
+      main.current?.scrollTo(0, 0);
+      // The link that had the focus may be gone with the last view.
+      if (document.activeElement === document.body) main.current?.focus();
+    });
+    return () => cancelAnimationFrame(frame);
   }, [location]);
   return (
     <div className="shell">

@@ -5,7 +5,7 @@ import { useAsync } from "../api/hooks";
 import { Button } from "../components";
 import { useNamespace } from "../session/namespace";
 import { signOut, userName } from "../session/session";
-import logo from "./logo.svg";
+import logo from "./logo.svg?inline";
 import { NAVIGATION } from "./navigation";
 import { useThemeSwitch } from "./theme";
 
