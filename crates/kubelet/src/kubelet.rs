@@ -9,6 +9,7 @@ use coracle_cri::Services;
 use k8s_openapi::api::core::v1::Service;
 use kube::Client;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::cri::Runtime;
@@ -101,10 +102,10 @@ impl Kubelet {
         }
     }
 
-    pub(crate) fn node_reporter(&self, api_address: SocketAddr) -> NodeReporter {
+    pub(crate) fn node_reporter(&self, api_address: SocketAddr) -> Box<NodeReporter> {
         let (config, node) = (Arc::clone(&self.config), Arc::clone(&self.node));
         let (client, runtime, events) = (self.client.clone(), self.runtime.clone(), self.events.clone());
-        NodeReporter::new(config, client, runtime, events, node, api_address)
+        Box::new(NodeReporter::new(config, client, runtime, events, node, api_address))
     }
 
     pub(crate) fn sync_loop(&self) -> SyncLoop {
@@ -129,9 +130,12 @@ impl Kubelet {
         })
     }
 
-    /// Wakes pods and runs probes when they are due; never ends.
-    pub(crate) async fn run_timers(&self) {
-        tokio::join!(self.pods.run_timers(), Arc::clone(&self.prober).run());
+    /// Wakes pods and runs probes when they are due, until `stop`.
+    pub(crate) async fn run_timers(&self, stop: &CancellationToken) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            _ = async { tokio::join!(self.pods.run_timers(), Arc::clone(&self.prober).run()) } => {}
+        }
     }
 
     /// Runs whatever looks at the machine now and then; never ends.

@@ -122,7 +122,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         end,
         kubelet.node_reporter(address).run(node, stop.clone()),
         kubelet.sync_loop().run(pods, stop.clone()),
-        stop.run_until_cancelled(kubelet.run_timers()),
+        kubelet.run_timers(&stop),
         machine,
     );
     Ok(())

@@ -1,6 +1,7 @@
 //! The node's heartbeat: a Lease in `kube-node-lease`, renewed every ten seconds. While the node has an uplink, the
 //! master at its other end does that.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::api_message;
@@ -8,8 +9,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Client};
-use serde_json::json;
+use kube::{Api, Client, Resource as _};
+use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -27,11 +28,20 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 /// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
 /// goes away; of an earlier one it would be collected again and again.
-pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Receiver<String>) {
-    let mut is_failing = false;
+pub(super) async fn keep(client: Client, config: Arc<Config>, mut uid: watch::Receiver<String>) {
+    let (mut is_failing, mut is_claimed) = (false, false);
     loop {
         let owner = uid.borrow_and_update().clone();
-        let renewal = Box::pin(renew_lease(client, &config.node_name, &owner, config.clock.now()));
+        let renewal = Box::pin(async {
+            let (node, now) = (&config.node_name, config.clock.now());
+            // Of a Lease that names this Node only the time changes, which costs the API server less.
+            if is_claimed
+                && patch(&client, node, json!({"spec": {"renewTime": MicroTime(now)}})).await.is_ok()
+            {
+                return Ok(());
+            }
+            renew_lease(&client, node, &owner, now).await
+        });
         let failure = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
             Ok(renewed) => renewed.err().map(|error| api_message(&error)),
             Err(_) => Some("no answer".to_owned()),
@@ -52,10 +62,11 @@ pub(super) async fn keep(client: &Client, config: &Config, mut uid: watch::Recei
                 Box::pin(uplink.until_connected(false)).await;
             }
         };
-        tokio::select! {
-            () = due => {}
-            Ok(()) = uid.changed() => {}
-        }
+        is_claimed = tokio::select! {
+            biased;
+            Ok(()) = uid.changed() => false,
+            () = due => !is_failing,
+        };
     }
 }
 
@@ -71,9 +82,8 @@ fn until_beat(origin: Instant) -> Duration {
 /// # Errors
 /// Those of the API server.
 pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
-    let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     let now = MicroTime(now);
-    let patch = json!({
+    let claim = json!({
         "metadata": { "ownerReferences": [owner(node, uid)] },
         "spec": {
             "holderIdentity": node,
@@ -81,14 +91,20 @@ pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp)
             "renewTime": now,
         },
     });
-    match api.patch(node, &PatchParams::default(), &Patch::Merge(patch)).await {
+    match patch(client, node, claim).await {
         Err(kube::Error::Api(status)) if status.is_not_found() => {
-            api.create(&PostParams::default(), &lease(node, uid, now)).await?;
-            Ok(())
+            let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
+            api.create(&PostParams::default(), &lease(node, uid, now)).await.map(drop)
         }
-        Err(error) => Err(error),
-        Ok(_) => Ok(()),
+        outcome => outcome,
     }
+}
+
+/// A merge patch whose answer is not decoded.
+async fn patch(client: &Client, node: &str, patch: Value) -> Result<(), kube::Error> {
+    let leases = kube::core::Request::new(Lease::url_path(&(), Some(NAMESPACE)));
+    let request = leases.patch(node, &PatchParams::default(), &Patch::Merge(patch));
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
 }
 
 fn owner(node: &str, uid: &str) -> OwnerReference {

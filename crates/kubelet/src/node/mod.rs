@@ -16,11 +16,12 @@ use std::time::Duration;
 use coracle_client::events::Type;
 use coracle_client::{Change, Informer, api_message};
 use coracle_plan::kubelet::eviction::Pressures;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::checkpoint;
 use crate::config::Config;
@@ -49,7 +50,6 @@ pub(crate) struct NodeReporter {
     runtime: Runtime,
     events: EventRecorder,
     state: Arc<NodeState>,
-    api: Api<Node>,
     api_address: SocketAddr,
     capacity: capacity::Capacity,
 }
@@ -74,20 +74,26 @@ impl NodeReporter {
             facts.allocatable_memory = i128::from(left.memory_bytes);
             facts.allocatable_ephemeral = i128::from(left.disk_bytes);
         });
-        let api = Api::all(client.clone());
-        Self { config, client, runtime, events, state, api, api_address, capacity }
+        Self { config, client, runtime, events, state, api_address, capacity }
     }
 
-    /// Works until shutdown.
-    pub(crate) async fn run(self, nodes: Informer<Node>, shutdown: CancellationToken) {
+    fn api(&self) -> Api<Node> {
+        Api::all(self.client.clone())
+    }
+
+    /// Works until shutdown. Boxed, since an async function has room for its arguments twice.
+    pub(crate) async fn run(self: Box<Self>, nodes: Informer<Node>, shutdown: CancellationToken) {
         let work = async {
             let mut state = Box::<State>::default();
             Box::pin(self.register(&mut state)).await;
             if self.config.has_machine() {
                 self.events.node_event(Type::Normal, "Starting", "Starting kubelet.");
             }
-            let lease = lease::keep(&self.client, &self.config, self.state.uid.subscribe());
-            tokio::join!(lease, self.keep(nodes, state));
+            // A task of its own, so that a heartbeat polls nothing else of the kubelet.
+            let lease =
+                lease::keep(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
+            let _lease = AbortOnDropHandle::new(tokio::spawn(lease));
+            self.keep(nodes, state).await;
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -139,14 +145,14 @@ impl NodeReporter {
             None,
             &Images::default(),
         ));
-        match self.api.create(&PostParams::default(), &node).await {
+        match self.api().create(&PostParams::default(), &node).await {
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 let patch = object::metadata_patch(&node);
                 let params = PatchParams::default();
-                self.api.patch(&config.node_name, &params, &Patch::Strategic(patch)).await
+                self.api().patch(&config.node_name, &params, &Patch::Strategic(patch)).await
             }
             Ok(created) if health.ready() => {
-                (state.written, state.reported_at) = (node.status, Some(Instant::now()));
+                state.wrote(node.status);
                 state.told = Some(Pressures::default());
                 self.state.ready.send_replace(true);
                 Ok(created)
@@ -178,7 +184,7 @@ impl NodeReporter {
                             self.announce(if is_closed { "NodeNotSchedulable" } else { "NodeSchedulable" });
                         }
                         self.state.update_facts(|facts| facts.object = Some(Arc::clone(&node)));
-                        state.node = Some(node);
+                        state.observe(node);
                     }
                     None => return,
                 },
@@ -219,7 +225,7 @@ impl NodeReporter {
             self.api_address,
             self.capacity,
             (&health, pressures),
-            state.written.as_ref().or(node.status.as_ref()),
+            state.written().or(node.status.as_ref()),
             &state.images,
         );
         object::offer_extended(&mut status, node.status.as_ref());
@@ -227,7 +233,7 @@ impl NodeReporter {
             state.reported_at.is_none_or(|at| self.config.uplink.is_none() && at.elapsed() >= REPORT_PERIOD);
         // The node lifecycle controller marks nodes that it has not heard of.
         let overruled = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
-        if !due && !overruled && !object::differs(state.written.as_ref(), &status) {
+        if !due && !overruled && !object::differs(state.written(), &status) {
             self.state
                 .reported_ready
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
@@ -236,10 +242,9 @@ impl NodeReporter {
         let patch = Patch::Strategic(object::status_patch(&status, node.status.as_ref()));
         let params = PatchParams::default();
         let name = &self.config.node_name;
-        match self.api.patch_status(name, &params, &patch).await {
+        match self.api().patch_status(name, &params, &patch).await {
             Ok(_) => {
-                state.written = Some(status);
-                state.reported_at = Some(Instant::now());
+                state.wrote(Some(status));
                 state.pause = None;
                 self.state.reported_ready.send_replace(health.ready());
                 Ok(())
@@ -324,12 +329,29 @@ struct State {
     images_at: Option<Instant>,
     /// The pressures that events have told.
     told: Option<Pressures>,
-    written: Option<k8s_openapi::api::core::v1::NodeStatus>,
+    /// A Node with the status that was written last: the informer's, once that has it.
+    written: Option<Arc<Node>>,
     reported_at: Option<Instant>,
     pause: Option<Duration>,
 }
 
 impl State {
+    fn written(&self) -> Option<&NodeStatus> {
+        self.written.as_ref()?.status.as_ref()
+    }
+
+    fn wrote(&mut self, status: Option<NodeStatus>) {
+        self.written = Some(Arc::new(Node { status, ..Node::default() }));
+        self.reported_at = Some(Instant::now());
+    }
+
+    fn observe(&mut self, node: Arc<Node>) {
+        if self.written().is_some_and(|written| Some(written) == node.status.as_ref()) {
+            self.written = Some(Arc::clone(&node));
+        }
+        self.node = Some(node);
+    }
+
     fn back_off(&mut self) -> Duration {
         let next = self.pause.map_or(RETRY.0, |pause| (pause * 2).min(RETRY.1));
         self.pause = Some(next);
