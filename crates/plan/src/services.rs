@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 
 use crate::autonomy::is_autonomous;
+use crate::object::is_deleting;
 use crate::scale_to_zero::Activation;
 use load_balancer::LoadBalancer;
 
@@ -380,10 +381,8 @@ pub fn node(object: &core::Node) -> Option<Node> {
         return None;
     }
     let annotations = object.metadata.annotations.as_ref();
-    let uid = match object.metadata.deletion_timestamp {
-        Some(_) => REVOKED,
-        None => object.metadata.uid.as_deref().unwrap_or_default(),
-    };
+    let uid = object.metadata.uid.as_deref().unwrap_or_default();
+    let uid = if is_deleting(&object.metadata) { REVOKED } else { uid };
     Some(Node {
         name: object.metadata.name.clone()?,
         pod_cidrs,

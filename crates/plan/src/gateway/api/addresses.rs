@@ -21,10 +21,13 @@ impl<'a> Assignments<'a> {
     pub(super) fn new(objects: &'a Objects, lookup: &dyn Lookup) -> Self {
         let (mut asking, mut named_by_any) = (Vec::new(), HashSet::new());
         for (gateway, class) in objects.our_gateways() {
-            let named = named(gateway).unwrap_or_default();
-            named_by_any.extend(named.iter().flatten().copied());
-            if let Some(range) = range(class).ok().flatten().filter(|_| named.contains(&None)) {
-                let kept = published(gateway).find(|it| range.contains(it) && !named.contains(&Some(*it)));
+            let named = named(gateway);
+            named_by_any.extend(named.iter().flatten().flatten().copied());
+            let Ok(Some(range)) = range(class) else { continue };
+            let is_named = |address: IpAddr| named.iter().flatten().any(|it| *it == Some(address));
+            let kept = published(gateway).find(|it| range.contains(it) && !is_named(*it));
+            // One that names what is no address gets none, but holds on to the one that it has.
+            if named.map_or(kept.is_some(), |named| named.contains(&None)) {
                 asking.push((gateway, range, kept));
             }
         }
@@ -61,8 +64,8 @@ impl<'a> Assignments<'a> {
 pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
     let parse = |text: &str| {
         let range = text.parse::<Ipv4Net>().ok().filter(|range| !range.network().is_unspecified());
-        let message = format!("The class's {RANGE} must be a range of IPv4, such as 127.0.2.0/24");
-        range.map(IpNet::V4).ok_or_else(|| Fault::new("InvalidParameters", message))
+        let message = || format!("The class's {RANGE} must be a range of IPv4, such as 127.0.2.0/24");
+        range.map(IpNet::V4).ok_or_else(|| Fault::new("InvalidParameters", message()))
     };
     annotation(&class.metadata, RANGE).map(parse).transpose()
 }

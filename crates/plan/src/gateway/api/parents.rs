@@ -24,7 +24,9 @@ pub(super) struct Parent<'a> {
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
     /// That of its class.
-    pub(super) range: Result<Option<IpNet>, Fault>,
+    pub(super) range: Option<IpNet>,
+    /// Whether its addresses or its range cannot be read, so that it keeps what it has got of the range.
+    pub(super) keeps_published: bool,
     /// Whether it names a node's address, where it meets the Gateways that name none.
     names_node: bool,
     /// What the Gateway presents to backends.
@@ -62,7 +64,7 @@ impl<'a> Parent<'a> {
         assignments: &Assignments<'_>,
         resolver: &mut Resolver<'_>,
     ) -> Self {
-        let addresses = assignments.addresses(gateway, class);
+        let (addresses, range) = (assignments.addresses(gateway, class), addresses::range(class));
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
             Fault::new("InvalidParameters", "Coracle's gateway takes no parameters: remove the parametersRef")
         });
@@ -75,8 +77,9 @@ impl<'a> Parent<'a> {
             set: None,
             refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
             names_node: addresses.iter().flatten().flatten().any(|it| resolver.lookup.is_node_address(*it)),
+            keeps_published: addresses.is_err() && !matches!(range, Ok(None)),
             addresses: addresses.unwrap_or_default(),
-            range: addresses::range(class),
+            range: range.ok().flatten(),
             client_certificate: certificate.transpose(),
         }
     }

@@ -431,6 +431,18 @@ fn gateways_of_a_class_with_a_range_have_an_address_each_and_keep_it() {
 }
 
 #[test]
+fn a_gateway_that_names_what_is_no_address_holds_on_to_the_one_that_it_has() {
+    let listeners = json!([listener("l", 80, "HTTP", "")]);
+    let mistyped = json!({"addresses": [{"type": "Hostname", "value": "a.test"}], "listeners": listeners});
+    let mut world = World::with_gateway(json!({"listeners": listeners})).gateway("a/mistyped", mistyped);
+    world.0[0]["metadata"]["annotations"] = json!({"gateway.coracle.dev/address-range": "10.0.0.0/29"});
+    world.0[2]["status"] = json!({"addresses": [{"value": "10.0.0.2"}]});
+    let writes = world.writes(0);
+    let address = |name: &str| &writes[name]["addresses"][0]["value"];
+    assert_eq!([address("mistyped"), address("g")], ["10.0.0.2", "10.0.0.3"]);
+}
+
+#[test]
 fn listener_sets_follow_their_gateway_and_each_other() {
     let set = |host: &str| json!({"parentRef": {"name": "g", "namespace": "a"}, "listeners": [listener("l", 80, "HTTP", host)]});
     let gateway = json!({"allowedListeners": {"namespaces": {"from": "Same"}}, "listeners": [listener("l", 80, "HTTP", "g.test")]});

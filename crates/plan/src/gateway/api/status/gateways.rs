@@ -57,8 +57,8 @@ pub(super) fn of_parent(
     let mut conditions =
         vec![accepted, unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
-    // When a mistyped range is put right, no Gateway must get another's address.
-    let addresses = if parent.range.is_ok() { addresses } else { Ok(published(parent.gateway).collect()) };
+    // When a mistake is put right, no Gateway must get another's address.
+    let addresses = if parent.keeps_published { Ok(published(parent.gateway).collect()) } else { addresses };
     let addresses = addresses.iter().flatten().take(ADDRESSES_MAX);
     let status = json!({
         "conditions": conditions,
@@ -109,9 +109,8 @@ fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[Ga
         Some(Some(_)) => None,
         Some(None) => Some(Fault::new("AddressNotUsable", format!("No node can open port {port}"))),
         None => {
-            let range = parent.range.iter().flatten();
-            let hint: String =
-                range.map(|range| format!("; its machine must have the range {range}")).collect();
+            let hint = parent.range.map(|range| format!("; its machine must have the range {range}"));
+            let hint = hint.unwrap_or_default();
             Some(Fault::new("Pending", format!("No node has opened port {port} yet{hint}")))
         }
     }
@@ -123,7 +122,7 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
         return Err(Fault::new("AddressNotAssigned", "No address of the class's range is free"));
     }
     // Also while no node is Ready: a Gateway keeps only what its status has.
-    let is_in_range = |it: &IpAddr| matches!(parent.range, Ok(Some(range)) if range.contains(it));
+    let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
     let is_of_node = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
     let mut addresses = BTreeSet::new();
     for asked in &parent.addresses {
