@@ -3,12 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
-use base64::Engine as _;
+use anyhow::{Context as _, Result};
 use coracle_images::{ClusterRegistry, Credentials, PullConfig, Puller, Store};
 use coracle_kubelet::ImagePulls;
-use coracle_pki::{Credential, tls};
-use serde_json::Value;
+
+use crate::kubeconfig::CurrentContext;
 
 /// Where a machine's administrator configures registries for all its users.
 const SYSTEM: &str = "/etc/coracle";
@@ -64,11 +63,6 @@ pub fn pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
-/// The kubeconfig to use, which may be a list: the one that is given, or else that of the data directory.
-pub(crate) fn kubeconfig_path(given: Option<&Path>, data_dir: &Path) -> PathBuf {
-    given.filter(|it| !it.as_os_str().is_empty()).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
-}
-
 /// Lets `puller` reach the registry of the cluster that a kubeconfig names, and says who its user is there.
 ///
 /// # Errors
@@ -85,38 +79,7 @@ pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Creden
 /// # Errors
 /// When the file cannot be read, or names no server.
 pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
-    let config = serde_json::to_value(coracle_client::read_kubeconfig(path)?)?;
-    let named = |list: &str, name: &Value| {
-        let entries = config.get(list)?.as_array()?;
-        entries.iter().find(|entry| entry.get("name") == Some(name))
-    };
-    let context = named("contexts", &config["current-context"]).map(|entry| &entry["context"]);
-    let context = context.with_context(|| format!("{} has no current context", path.display()))?;
-    let cluster =
-        named("clusters", &context["cluster"]).map(|entry| &entry["cluster"]).unwrap_or(&Value::Null);
-    let user = named("users", &context["user"]).map(|entry| &entry["user"]).unwrap_or(&Value::Null);
-    let pem = |of: &Value, key: &str| -> Result<Option<String>> {
-        if let Some(data) = of.get(format!("{key}-data")).and_then(Value::as_str) {
-            let bytes = base64::engine::general_purpose::STANDARD.decode(data);
-            return Ok(Some(String::from_utf8(bytes.with_context(|| format!("{key}-data"))?)?));
-        }
-        let Some(file) = of.get(key).and_then(Value::as_str) else { return Ok(None) };
-        Ok(Some(std::fs::read_to_string(file).with_context(|| file.to_owned())?))
-    };
-    let url = cluster.get("server").and_then(Value::as_str);
-    let url = url.with_context(|| format!("{} names no server", path.display()))?.to_owned();
-    let identity = match (pem(user, "client-certificate")?, pem(user, "client-key")?) {
-        (Some(cert_pem), Some(key_pem)) => Some(Credential { cert_pem, key_pem }),
-        _ => None,
-    };
-    let token = user.get("token").and_then(Value::as_str).unwrap_or_default();
-    if identity.is_none() && token.is_empty() {
-        bail!("{} has neither a client certificate nor a token", path.display());
-    }
-    let tls = match pem(cluster, "certificate-authority")? {
-        Some(ca_pem) => tls::client(identity.as_ref(), &ca_pem)?,
-        None => bail!("{} names no authority of the server", path.display()),
-    };
-    let credentials = Credentials { registry_token: token.to_owned(), ..Credentials::default() };
-    Ok((ClusterRegistry { url, tls }, credentials))
+    let context = CurrentContext::read(path)?;
+    let credentials = Credentials { registry_token: context.token().to_owned(), ..Credentials::default() };
+    Ok((ClusterRegistry { tls: context.tls()?, url: context.server }, credentials))
 }

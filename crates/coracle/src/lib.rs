@@ -21,6 +21,7 @@ mod footprint;
 mod heartbeats;
 pub mod images;
 pub mod joining;
+mod kubeconfig;
 pub mod logs;
 pub mod loopback;
 pub mod manifest;

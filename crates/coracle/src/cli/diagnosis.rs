@@ -50,6 +50,6 @@ impl ClusterArgs {
     /// The path of its kubeconfig, which need not exist.
     #[must_use]
     pub fn kubeconfig_path(&self) -> PathBuf {
-        crate::images::kubeconfig_path(self.kubeconfig.as_deref(), &self.dir.data_dir)
+        crate::kubeconfig::path(self.kubeconfig.as_deref(), &self.dir.data_dir)
     }
 }

@@ -26,9 +26,9 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
 }
 
 async fn connect(cluster: TargetCluster) -> Result<Controls> {
-    let given = cluster.kubeconfig.filter(|path| !path.as_os_str().is_empty());
+    let given = crate::kubeconfig::given(cluster.kubeconfig.as_deref());
     let given = given.context("name the cluster with --kubeconfig or KUBECONFIG")?;
-    Ok(Controls::new(coracle_client::remote(&given, &agent("controls")).await?))
+    Ok(Controls::new(coracle_client::remote(given, &agent("controls")).await?))
 }
 
 async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {

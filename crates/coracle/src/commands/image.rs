@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use crate::cli::{ImageArgs, ImageCommand, LoginArgs};
-use crate::images::{join_registry, kubeconfig_path, open_images, puller};
+use crate::images::{join_registry, open_images, puller};
 
 /// How often progress is shown.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
@@ -161,7 +161,7 @@ fn contact(
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
-        return join_registry(puller, &kubeconfig_path(kubeconfig.as_deref(), data_dir));
+        return join_registry(puller, &crate::kubeconfig::path(kubeconfig.as_deref(), data_dir));
     }
     Ok(logged_in(image))
 }

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use coracle_api::meta::text;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
@@ -20,6 +20,7 @@ use serde_json::Value;
 use self::findings::{Disk, Finding, Level, Limits, PortUse};
 use super::certs::certificates;
 use crate::cli::DoctorArgs;
+use crate::kubeconfig::CurrentContext;
 
 /// For the cluster's answers together.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,8 +44,8 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     all.push(findings::disk(dir, disk(dir)));
     all.extend(findings::limits(&limits()));
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let server = server_of(&kubeconfig)
-        .unwrap_or_else(|| format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port)));
+    let own = || format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port));
+    let server = CurrentContext::read(&kubeconfig).map_or_else(|_| own(), |context| context.server);
     all.push(findings::proxy(&server, &Matcher::from_env()));
     match dir.exists().then(|| certificates(dir)) {
         Some(Ok(found)) => all.extend(findings::certificates(&found, now)),
@@ -105,19 +106,12 @@ fn limits() -> Limits {
     }
 }
 
-/// The server of the current context.
-fn server_of(kubeconfig: &Path) -> Option<String> {
-    let config = coracle_client::read_kubeconfig(kubeconfig).ok()?;
-    let current = config.current_context?;
-    let context = config.contexts.into_iter().find(|it| it.name == current)?.context?;
-    config.clusters.into_iter().find(|it| it.name == context.cluster)?.cluster?.server
-}
-
 /// The cluster's Nodes. A refusal tells the server's time too.
 async fn nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
     let client = coracle_client::remote(kubeconfig, &crate::server::agent("doctor")).await?;
+    let request = http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?;
     let response =
-        client.send(http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?).await?;
+        client.send(request).await.map_err(|error| anyhow!(coracle_client::api_message(&error)))?;
     let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
     *server_time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
     let status = response.status();
