@@ -33,6 +33,8 @@ fn main() {
             .arg("-Urn")
             .arg(std::env::current_exe().unwrap())
             .env(INSIDE, "1")
+            // Where the machine's settings prefer a slow key exchange, the p99 is the time of wrk's own handshakes.
+            .env("OPENSSL_CONF", "/dev/null")
             .status();
         return assert!(inside.unwrap().success());
     }
