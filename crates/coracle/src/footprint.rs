@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use rustix::mm::{Advice, madvise};
 
+/// `MADV_DONTNEED`. POSIX's advice of that name does nothing on Linux.
+#[cfg(target_os = "linux")]
+const DISCARD: Advice = Advice::LinuxDontNeed;
+#[cfg(not(target_os = "linux"))]
+const DISCARD: Advice = Advice::DontNeed;
+
 /// How long after each other a process is twice taken to have settled down: the first work of a node follows
 /// its start.
 const STARTS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
@@ -50,7 +56,7 @@ fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
 #[expect(unsafe_code, reason = "the system is told of addresses")]
 fn unmap(&(start, length): &(usize, usize)) -> io::Result<()> {
     // SAFETY: a private mapping of a file that cannot be written to has the file's contents, and gets them again.
-    Ok(unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, Advice::LinuxDontNeed) }?)
+    Ok(unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, DISCARD) }?)
 }
 
 /// Address and length of a mapping of the program's code or constants (proc_pid_maps(5)); `None` for others,

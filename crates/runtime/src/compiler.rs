@@ -8,6 +8,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Write};
+use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,8 +22,6 @@ use crate::engine;
 
 /// The name by which this program knows that it is to compile.
 const NAME: &str = "coracle-compiler";
-/// This program, whatever has become of its file since it started.
-const PROGRAM: &str = "/proc/self/exe";
 /// How much lower than others' the child's priority is: what runs goes before what may run later.
 const NICENESS: i32 = 10;
 /// Seconds of processor time after which a compilation is given up. The largest programs known take two minutes.
@@ -97,7 +96,7 @@ fn compile_input() -> wasmtime::Result<()> {
 /// What the compiler says, or that the module takes too much.
 pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, String> {
     let text = |error: io::Error| format!("cannot start a compiler: {error}");
-    let mut child = Command::new(PROGRAM)
+    let mut child = Command::new(program().map_err(text)?)
         .arg0(NAME)
         .args(processor)
         .stdin(Stdio::piped())
@@ -140,7 +139,12 @@ pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<
     }
 }
 
-/// Waits until a process holds more than `bytes_max` bytes of memory.
+/// This program; on Linux whatever has become of its file since it started.
+fn program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+}
+
+/// Waits until a process holds more than `bytes_max` bytes of memory; for ever without `/proc`.
 async fn outgrows(process: u32, bytes_max: u64) {
     let page_bytes = rustix::param::page_size() as u64;
     loop {

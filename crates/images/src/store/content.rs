@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FlockOperation, flock, syncfs};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
@@ -180,8 +180,7 @@ impl Store {
         let dir = self.inner.content_dir()?;
         if self.inner.dir.is_some() && !staged.is_empty() {
             // Thousands of small files: one call for all, and before anybody has to wait for the lock.
-            let opened = File::open(&dir).map_err(DiskError::new("read", &dir))?;
-            syncfs(opened).map_err(Into::into).map_err(DiskError::new("sync", &dir))?;
+            sync_file_system(&dir).map_err(DiskError::new("sync", &dir))?;
         }
         let mut loaded = self.inner.loaded.lock();
         let _lock = self.inner.write_lock()?;
@@ -309,5 +308,18 @@ fn sweep_roots(dir: &Path) {
         if free && let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!(path = %path.display(), %error, "files of a removed image are left");
         }
+    }
+}
+
+/// Makes durable what was written to the file system that holds `dir`.
+fn sync_file_system(dir: &Path) -> std::io::Result<()> {
+    let dir = File::open(dir)?;
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::fs::syncfs(dir)?);
+    // `sync` hands all to the drive, and `F_FULLFSYNC` of any file empties the drive's cache.
+    #[cfg(not(target_os = "linux"))]
+    {
+        rustix::fs::sync();
+        dir.sync_all()
     }
 }

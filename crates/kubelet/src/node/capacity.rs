@@ -28,13 +28,12 @@ impl Capacity {
     pub(super) fn of_machine(state_dir: &Path, pods: u32) -> Self {
         // Knows of affinities and cgroups' quotas.
         let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
-        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let allowed = cgroup_memory_bytes(&cgroups, Path::new("/sys/fs/cgroup"));
         let disk = rustix::fs::statvfs(state_dir);
         Self {
             cpu_milli: u64::try_from(cpus).unwrap_or(1).saturating_mul(1000),
-            memory_bytes: memory_bytes(&meminfo).unwrap_or(0).min(allowed.unwrap_or(u64::MAX)),
+            memory_bytes: crate::stats::physical_memory().total.min(allowed.unwrap_or(u64::MAX)),
             disk_bytes: disk.map_or(0, |d| d.f_blocks.saturating_mul(d.f_frsize)),
             pods,
         }
@@ -117,17 +116,10 @@ fn read_system_info() -> NodeSystemInfo {
         kubelet_version: coracle_api::VERSION.to_owned(),
         system_uuid: machine_id.clone(),
         machine_id,
-        operating_system: std::env::consts::OS.to_owned(),
+        operating_system: super::OS.to_owned(),
         os_image: os_image(&line("/etc/os-release")),
         ..NodeSystemInfo::default()
     }
-}
-
-/// `MemTotal` of /proc/meminfo, in bytes.
-fn memory_bytes(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kib.checked_mul(1024)
 }
 
 /// The least memory limit of this process' cgroup and those above it, if there is one.
@@ -162,8 +154,6 @@ mod tests {
 
     #[test]
     fn files_of_the_kernel_are_read() {
-        assert_eq!(memory_bytes("MemTotal:        2048 kB\nMemFree: 1 kB\n"), Some(2 << 20));
-        assert_eq!(memory_bytes("nothing"), None);
         assert_eq!(os_image("ID=x\nPRETTY_NAME=\"Some Linux 1\"\n"), "Some Linux 1");
     }
 

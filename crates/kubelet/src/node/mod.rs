@@ -31,6 +31,8 @@ use crate::node_state::NodeState;
 pub use lease::renew_lease;
 use object::{Health, Images};
 
+/// The system that a Node names. Guests find the same on any host, and manifests select by this word.
+const OS: &str = "linux";
 /// How often the runtime is asked how it is.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// How long the runtime may take to say how it is before it counts as hung.

@@ -104,10 +104,10 @@ impl Images {
 pub(super) fn node(config: &Config) -> Node {
     let mut labels = config.labels.clone();
     for (key, value) in [
-        ("kubernetes.io/os", std::env::consts::OS),
+        ("kubernetes.io/os", super::OS),
         ("kubernetes.io/arch", arch()),
         ("kubernetes.io/hostname", config.node_name.as_str()),
-        ("beta.kubernetes.io/os", std::env::consts::OS),
+        ("beta.kubernetes.io/os", super::OS),
         ("beta.kubernetes.io/arch", arch()),
     ] {
         labels.insert(key.to_owned(), value.to_owned());

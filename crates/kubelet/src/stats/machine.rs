@@ -33,13 +33,25 @@ pub(super) fn cpu_ns() -> u64 {
 
 /// The memory that this process may use now: the machine's, or its cgroup's where that has less.
 pub(crate) fn memory() -> Memory {
-    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let machine =
-        Memory { total: bytes_of(&meminfo, "MemTotal:"), available: bytes_of(&meminfo, "MemAvailable:") };
+    let machine = physical_memory();
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = cgroups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     let own = cgroup_memory(&Path::new("/sys/fs/cgroup").join(own));
     own.filter(|own| own.available < machine.available).unwrap_or(machine)
+}
+
+/// That of the whole machine.
+#[cfg(target_os = "linux")]
+pub(crate) fn physical_memory() -> Memory {
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    Memory { total: bytes_of(&meminfo, "MemTotal:"), available: bytes_of(&meminfo, "MemAvailable:") }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn physical_memory() -> Memory {
+    let Ok(mut system) = sysinfo::System::new() else { return Memory::default() };
+    system.refresh_memory();
+    Memory { total: system.total_memory(), available: system.available_memory() }
 }
 
 /// The limit of a cgroup (version 2), and what is left of it when file caches are given up.
@@ -83,6 +95,7 @@ fn busy_ticks(stat: &str) -> u64 {
     numbers.filter(|(at, _)| !matches!(at, 3 | 4) && *at < 8).map(|(_, ticks)| ticks).sum()
 }
 
+#[cfg(any(target_os = "linux", test))]
 fn bytes_of(meminfo: &str, name: &str) -> u64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
     let kib = line.split_whitespace().next().and_then(|number| number.parse::<u64>().ok());

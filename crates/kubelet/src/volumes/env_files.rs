@@ -7,7 +7,7 @@ use std::path::Path;
 
 use coracle_plan::kubelet::env_file::EnvFile;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{Mode, OFlags};
 
 use super::host_path;
 use crate::config::Config;
@@ -50,8 +50,15 @@ pub(crate) fn env_files(
 fn read(root: &Path, path: &str) -> io::Result<String> {
     let root = File::open(root)?;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let file = rustix::fs::openat2(&root, path, flags, Mode::empty(), inside)?;
+    #[cfg(target_os = "linux")]
+    let file = {
+        let inside = rustix::fs::ResolveFlags::IN_ROOT | rustix::fs::ResolveFlags::NO_MAGICLINKS;
+        rustix::fs::openat2(&root, path, flags, Mode::empty(), inside)?
+    };
+    // No link is followed at all; the API server refuses paths that have `..`.
+    #[cfg(target_os = "macos")]
+    let file =
+        rustix::fs::openat(&root, path.trim_start_matches('/'), flags | OFlags::NOFOLLOW_ANY, Mode::empty())?;
     let mut text = String::new();
     File::from(file).take(BYTES_MAX).read_to_string(&mut text)?;
     Ok(text)

@@ -22,7 +22,7 @@ const PREFIX: &str = "coracle-";
 /// The link to the state of the kubelet whose directory it is.
 const OWNER: &str = "..owner";
 /// How statfs calls a tmpfs.
-const TMPFS: i64 = 0x0102_1994;
+const TMPFS: i128 = 0x0102_1994;
 
 /// Where the pod's volumes in memory are.
 pub(super) fn pod_dir(config: &Config, uid: &str) -> PathBuf {
@@ -38,7 +38,7 @@ pub(super) fn pods(config: &Config) -> Vec<String> {
 
 /// Makes the kubelet's own directory, if there is memory to put it in.
 pub(super) fn prepare(config: &Config) -> io::Result<()> {
-    let is_memory = rustix::fs::statfs(SHARED).is_ok_and(|fs| fs.f_type == TMPFS);
+    let is_memory = rustix::fs::statfs(SHARED).is_ok_and(|fs| i128::from(fs.f_type) == TMPFS);
     if !is_memory {
         return Err(io::Error::other(format!("this machine has no tmpfs at {SHARED}")));
     }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn what_a_cluster_left_is_removed_by_the_next() {
-        if rustix::fs::statfs(SHARED).map(|fs| fs.f_type == TMPFS) != Ok(true) {
+        if rustix::fs::statfs(SHARED).map(|fs| i128::from(fs.f_type) == TMPFS) != Ok(true) {
             return;
         }
         let temp = tempfile::tempdir().unwrap();

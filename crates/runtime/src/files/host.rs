@@ -7,16 +7,15 @@
 //! mount, so that what is mounted read-only cannot be reached for writing through another.
 
 use std::fs;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, RwLock};
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT};
+use rustix::io::Errno;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::device::Device;
@@ -24,11 +23,9 @@ use super::generated::Generated;
 use super::host_device::HostDevice;
 use super::node::{FileNode, Identity, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
+use super::system::{self, STEP};
 use super::tree::MODE_BITS;
 use super::{node, tree};
-
-/// Opened to look further from, not to be read.
-const STEP: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Something that takes the place of a name in a container.
 pub(super) struct Mount {
@@ -143,20 +140,14 @@ impl Mount {
 static OWN: LazyLock<(u32, u32)> =
     LazyLock::new(|| (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()));
 
-/// Changes the mode of what is open, also where it was opened only to look further from.
-fn set_mode(file: &fs::File, mode: u32) -> Result<()> {
-    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    Ok(fs::set_permissions(path, fs::Permissions::from_mode(mode))?)
-}
-
 /// An absolute path without links; a link that is there all the same is an error.
 pub(super) fn open_directory(path: &Path) -> Result<fs::File> {
-    let flags = STEP | OFlags::DIRECTORY;
-    match rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
+    match system::open_without_links(path, OFlags::DIRECTORY) {
         // Kernels before 5.6, and those whose container forbids the call.
         Err(Errno::NOSYS | Errno::PERM) => {}
         opened => return Ok(opened.map_err(code)?.into()),
     }
+    let flags = STEP | OFlags::DIRECTORY;
     let mut at = rustix::fs::openat(CWD, "/", flags, Mode::empty()).map_err(code)?;
     for part in path.components() {
         if let Component::Normal(name) = part {
@@ -172,10 +163,7 @@ pub(crate) fn stat_without_links(path: &Path) -> Option<fs::Metadata> {
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return None;
     }
-    // With NOFOLLOW, a link at the end would be opened itself.
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let found = rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).ok()?;
-    fs::File::from(found).metadata().ok()
+    fs::File::from(system::open_without_links(path, OFlags::empty()).ok()?).metadata().ok()
 }
 
 #[derive(Clone)]
@@ -216,7 +204,7 @@ impl Directory {
             return Ok(Some(FileNode::Directory(node::Directory::Host(directory))));
         }
         if data.is_symlink() {
-            let target = rustix::fs::readlinkat(&found, "", Vec::new()).map_err(code)?;
+            let target = rustix::fs::readlinkat(&*self.at, name, Vec::new()).map_err(code)?;
             let target = target.into_string().map_err(|_| ErrorCode::IllegalByteSequence)?;
             let stat = Mutex::new(stat_of(&data));
             return Ok(Some(FileNode::Link(Arc::new(Link { target, identity: identity(&data), stat }))));
@@ -255,7 +243,7 @@ impl Directory {
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
-        set_mode(&self.at, mode)
+        Ok(system::set_mode(&self.at, mode)?)
     }
 
     pub(super) fn create_file(&self, name: &str) -> Result<File> {
@@ -413,7 +401,7 @@ impl File {
         if identity(&file.metadata()?) != self.identity() {
             return Err(ErrorCode::NoEntry);
         }
-        set_mode(&file, mode)
+        Ok(system::set_mode(&file, mode)?)
     }
 
     /// Only ordinary files: others may do anything when they are opened.
@@ -443,14 +431,9 @@ impl File {
     }
 }
 
-/// Reads what the system has in memory. None where it would have to wait, or cannot tell.
-pub(super) fn read_now(file: &fs::File, buffer: &mut [u8], at: u64) -> Option<usize> {
-    rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
-}
-
 pub(super) fn append(file: &fs::File, mut bytes: &[u8]) -> Result<()> {
     while !bytes.is_empty() {
-        match rustix::io::pwritev2(file, &[IoSlice::new(bytes)], 0, ReadWriteFlags::APPEND) {
+        match system::append_once(file, bytes) {
             Ok(0) => return Err(ErrorCode::Io),
             Ok(count) => bytes = &bytes[count..],
             Err(Errno::INTR) => {}

@@ -32,6 +32,7 @@ pub(crate) mod proc;
 mod quota;
 mod restrictions;
 mod stream;
+mod system;
 #[cfg(test)]
 mod tests;
 mod tree;

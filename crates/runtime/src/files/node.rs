@@ -345,7 +345,7 @@ impl Open {
     pub(crate) fn read_now(&self, buffer: &mut [u8], at: u64) -> Option<usize> {
         match self {
             Self::Tree(file) => file.read_now(buffer, at),
-            Self::Host(file) => host::read_now(file, buffer, at),
+            Self::Host(file) => super::system::read_now(file, buffer, at),
             Self::Device(device) => device.read(buffer).ok(),
             Self::HostDevice(_) => None,
         }

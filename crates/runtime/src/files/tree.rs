@@ -649,7 +649,7 @@ impl Open {
                 drop(inner);
                 self.read(buffer, at).ok()
             }
-            Content::Stored { open, .. } => super::host::read_now(open.as_ref()?, buffer, at),
+            Content::Stored { open, .. } => super::system::read_now(open.as_ref()?, buffer, at),
         }
     }
 
