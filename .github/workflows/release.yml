@@ -2,9 +2,8 @@
 #
 # What nobody has tried:
 # - This workflow has never run; it has only passed actionlint.
-# - Coracle has never been compiled for macOS or run on it. Those jobs may fail without failing the rest, and a release
-#   then has no files for macOS. Of 127.0.0.0/8 macOS answers at 127.0.0.1 only, which `--node-ip auto` does not allow for.
-# - No container engine has run the image.
+# - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
+#   the rest, and a release then has no files for macOS.
 #
 # The programs have the profile `dist` without the profile-guided step of `cargo xtask dist`.
 name: Release

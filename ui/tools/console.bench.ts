@@ -14,7 +14,7 @@ const CHANGES_PER_SECOND = 100;
 const PODS_PER_DEPLOYMENT = 50;
 const MEASURED_MS = 10_000;
 /** Until the browser has finished making a tab, or the last page of a list has arrived. */
-const SETTLE_MS = { tab: 1000, list: 3000 };
+const SETTLE_MS = { tab: 2000, list: 3000 };
 const VIEWS = [
   { route: "/", rows: "main table tbody a" },
   { route: "/r/pods", rows: ".resource-table tbody a" },

@@ -3,7 +3,7 @@ import { type ComponentType, type ReactNode, useEffect } from "react";
 import { Store, useStore } from "../store";
 import { Loading } from "./notices";
 
-/** As React's `lazy`, which however keeps its fallback up for 300 ms even if the code is there after ten. */
+/** As `lazy`, with a fallback of its own and a way to fetch the code ahead. */
 export function deferred<P extends object>(
   load: () => Promise<{ default: ComponentType<P> }>,
   fallback: ReactNode = <Loading />,
