@@ -103,7 +103,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         let NodeInformers { node, pods, services } =
             given.unwrap_or_else(|| NodeInformers::own(&informers, &config.node_name));
         let (kubelet, queue) = Kubelet::new(config, client, services, reported_ready);
-        (kubelet, queue, node, pods)
+        (Box::new(kubelet), queue, node, pods)
     };
 
     // A task of its own, so that workers start while this one is busy.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use coracle_client::events::Type;
 use coracle_client::{Change, Informer, api_message};
 use coracle_plan::kubelet::eviction::Pressures;
-use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ impl NodeReporter {
     /// Creates the Node, or brings an older one's metadata up to date, and notes its uid.
     async fn register(&self, known: &mut State) {
         let (mut pause, mut state, mut logged) = (RETRY.0, State::default(), None);
-        (known.written, known.reported_at) = (None, None);
+        known.report = None;
         loop {
             match self.try_register(known).await {
                 Ok(node) => {
@@ -139,14 +139,11 @@ impl NodeReporter {
         // A fake node brings its addresses along. Ready from its first write, it saves a second one and its events.
         let health = if config.has_machine() { Health::starting() } else { self.check(state).await };
         let mut node = object::node(config);
-        node.status = Some(object::status(
-            config,
-            self.api_address,
-            self.capacity,
-            (&health, Pressures::default()),
-            None,
-            &Images::default(),
-        ));
+        let conditions = (&health, Pressures::default());
+        let status =
+            object::status(config, self.api_address, self.capacity, conditions, None, &Images::default());
+        let fingerprint = object::fingerprint(&status);
+        node.status = Some(status);
         match self.api().create(&PostParams::default(), &node).await {
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 let patch = object::metadata_patch(&node);
@@ -154,7 +151,7 @@ impl NodeReporter {
                 self.api().patch(&config.node_name, &params, &Patch::Strategic(patch)).await
             }
             Ok(created) if health.ready() => {
-                state.wrote(node.status);
+                state.report = Some(Report::new(fingerprint, created.clone()));
                 state.told = Some(Pressures::default());
                 self.state.ready.send_replace(true);
                 Ok(created)
@@ -227,15 +224,18 @@ impl NodeReporter {
             self.api_address,
             self.capacity,
             (&health, pressures),
-            state.written().or(node.status.as_ref()),
+            state.report.as_ref().map_or(&node, |report| &report.stored).status.as_ref(),
             &state.images,
         );
         object::offer_extended(&mut status, node.status.as_ref());
-        let due =
-            state.reported_at.is_none_or(|at| self.config.uplink.is_none() && at.elapsed() >= REPORT_PERIOD);
+        let fingerprint = object::fingerprint(&status);
+        let due = state.report.as_ref().is_none_or(|report| {
+            report.fingerprint != fingerprint
+                || (self.config.uplink.is_none() && report.at.elapsed() >= REPORT_PERIOD)
+        });
         // The node lifecycle controller marks nodes that it has not heard of.
         let overruled = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
-        if !due && !overruled && !object::differs(state.written(), &status) {
+        if !due && !overruled {
             self.state
                 .reported_ready
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
@@ -245,8 +245,8 @@ impl NodeReporter {
         let params = PatchParams::default();
         let name = &self.config.node_name;
         match self.api().patch_status(name, &params, &patch).await {
-            Ok(_) => {
-                state.wrote(Some(status));
+            Ok(stored) => {
+                state.report = Some(Report::new(fingerprint, stored));
                 state.pause = None;
                 self.state.reported_ready.send_replace(health.ready());
                 Ok(())
@@ -331,25 +331,29 @@ struct State {
     images_at: Option<Instant>,
     /// The pressures that events have told.
     told: Option<Pressures>,
-    /// A Node with the status that was written last: the informer's, once that has it.
-    written: Option<Arc<Node>>,
-    reported_at: Option<Instant>,
+    report: Option<Report>,
     pause: Option<Duration>,
 }
 
+/// The last write of the status.
+struct Report {
+    at: Instant,
+    /// Of what was sent.
+    fingerprint: u64,
+    /// What the API server made of it. The informer's copy takes its place, so that thousands of fake nodes keep one each.
+    stored: Arc<Node>,
+}
+
+impl Report {
+    fn new(fingerprint: u64, stored: Node) -> Self {
+        Self { at: Instant::now(), fingerprint, stored: Arc::new(stored) }
+    }
+}
+
 impl State {
-    fn written(&self) -> Option<&NodeStatus> {
-        self.written.as_ref()?.status.as_ref()
-    }
-
-    fn wrote(&mut self, status: Option<NodeStatus>) {
-        self.written = Some(Arc::new(Node { status, ..Node::default() }));
-        self.reported_at = Some(Instant::now());
-    }
-
     fn observe(&mut self, node: Arc<Node>) {
-        if self.written().is_some_and(|written| Some(written) == node.status.as_ref()) {
-            self.written = Some(Arc::clone(&node));
+        if let Some(report) = self.report.as_mut().filter(|report| report.stored.status == node.status) {
+            report.stored = Arc::clone(&node);
         }
         self.node = Some(node);
     }

@@ -1,6 +1,7 @@
 //! What the Node says: labels, capacity, conditions, addresses, images.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -211,16 +212,15 @@ fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-/// Whether a status says something new, heartbeat times aside.
-pub(super) fn differs(written: Option<&NodeStatus>, status: &NodeStatus) -> bool {
-    let timeless = |status: &NodeStatus| {
-        let mut status = status.clone();
-        for condition in status.conditions.iter_mut().flatten() {
-            condition.last_heartbeat_time = None;
-        }
-        status
-    };
-    written.is_none_or(|written| timeless(written) != timeless(status))
+/// Equal for statuses that say the same, heartbeat times aside.
+pub(super) fn fingerprint(status: &NodeStatus) -> u64 {
+    let mut status = status.clone();
+    for condition in status.conditions.iter_mut().flatten() {
+        condition.last_heartbeat_time = None;
+    }
+    let mut hasher = DefaultHasher::new();
+    json!(status).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// The status of the Ready condition.
@@ -402,8 +402,7 @@ mod tests {
     fn only_news_are_written() {
         let ready = Health::of(&answer(true), Some("coracle://1".into()));
         let first = status_with(&ready, None);
-        assert!(differs(None, &first));
-        assert!(!differs(Some(&first), &status_with(&ready, Some(&first))));
-        assert!(differs(Some(&first), &status_with(&Health::down("x"), Some(&first))));
+        assert_eq!(fingerprint(&first), fingerprint(&status_with(&ready, Some(&first))));
+        assert_ne!(fingerprint(&first), fingerprint(&status_with(&Health::down("x"), Some(&first))));
     }
 }
