@@ -14,7 +14,7 @@ export default defineConfig({
   base: "/ui/",
   // The server puts a fresh nonce in place of this word.
   html: { cspNonce: "__CSP_NONCE__" },
-  plugins: [{ ...optimizeLocales.vite({ locales: ["en-US"] }), enforce: "pre" }, bootFirst(), precompress()],
+  plugins: [{ ...optimizeLocales.vite({ locales: ["en-US"] }), enforce: "pre" }, precompress()],
   // Preact runs what is written for React; see docs/decisions/0018-preact.md.
   resolve: { alias: { "react-dom": "preact/compat", react: "preact/compat" } },
   build: {
@@ -29,21 +29,6 @@ export default defineConfig({
   },
   test: { include: ["src/**/*.test.ts"] },
 });
-
-/** Makes `src/boot.ts` a script that runs as soon as it is there. Vite would join the scripts of a page into one. */
-function bootFirst(): Plugin {
-  return {
-    name: "boot-first",
-    buildStart() {
-      this.emitFile({ type: "chunk", id: "src/boot.ts", name: "boot" });
-    },
-    transformIndexHtml(html) {
-      const preload = /<link rel="modulepreload" crossorigin href="([^"]*\/boot-[^"]*)">/;
-      if (!preload.test(html)) throw new Error("the page does not preload the chunk `boot`");
-      return html.replace(preload, '<script type="module" async crossorigin src="$1"></script>');
-    },
-  };
-}
 
 function precompress(): Plugin {
   return {

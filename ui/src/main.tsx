@@ -1,5 +1,4 @@
 /** Starts the console. */
-import "./boot";
 import "./styles/theme.css";
 import "./components/controls.css";
 import "./components/layout.css";
@@ -7,13 +6,26 @@ import "./components/overlays.css";
 import { options } from "preact";
 import { createRoot } from "react-dom/client";
 import { App } from "./App";
+import { prefetch } from "./api/hooks";
 import { listed } from "./api/priority";
+import { surveyedLists } from "./applications/lists";
+import { namespace } from "./session/namespace";
+import { attempt, signInFromAddress } from "./session/session";
+import { token } from "./session/token";
 
 /** Lists that come within this time are in the first rendering, which spares one rendering for each. */
-const LISTS_WAIT_MS = 60;
+const LISTS_WAIT_MS = 80;
 
 // Effects run before the next event, as React has it for input and React Aria expects; Preact would wait for a frame.
 options.requestAnimationFrame = (runEffects) => queueMicrotask(runEffects);
+
+signInFromAddress();
+// An address with a new code, pasted into an open tab, loads nothing.
+window.addEventListener("hashchange", signInFromAddress);
+
+if (token.get() && !attempt.get().pending && location.pathname === "/ui/") {
+  Object.values(surveyedLists(namespace.get())).forEach(prefetch);
+}
 
 const root = document.getElementById("root");
 if (root) void listed(LISTS_WAIT_MS).then(() => createRoot(root).render(<App />));
