@@ -3,7 +3,7 @@ import "./styles/theme.css";
 import "./components/controls.css";
 import "./components/layout.css";
 import "./components/overlays.css";
-import { options } from "preact";
+import "./preact";
 import { createRoot } from "react-dom/client";
 import { App } from "./App";
 import { prefetch } from "./api/hooks";
@@ -15,9 +15,6 @@ import { token } from "./session/token";
 
 /** Lists that come within this time are in the first rendering, which spares one rendering for each. */
 const LISTS_WAIT_MS = 80;
-
-// Effects run before the next event, as React has it for input and React Aria expects; Preact would wait for a frame.
-options.requestAnimationFrame = (runEffects) => queueMicrotask(runEffects);
 
 signInFromAddress();
 // An address with a new code, pasted into an open tab, loads nothing.

@@ -94,6 +94,34 @@ test("the keyboard alone finds an object, scales it and changes the theme", asyn
   await expectAccessible(page);
 });
 
+test("a dialog says what is wrong, closes on Escape, and gives the focus back", async ({
+  page,
+  open,
+  cluster,
+  namespace,
+}) => {
+  await cluster.apply(web("one"), namespace);
+  await open(`/r/deployments.apps/${namespace}/web`);
+  const [opener, dialog] = [page.getByRole("button", { name: "Scale" }), page.getByRole("dialog")];
+  await opener.click();
+  await page.getByLabel("Replicas").fill("1.5");
+  await expect(dialog).toContainText("A whole number");
+  await page.getByLabel("Replicas").fill("3");
+  await expect(dialog).not.toContainText("A whole number");
+  await page.keyboard.press("Escape");
+  await expect(dialog).toBeHidden();
+  await expect(opener).toBeFocused();
+
+  await page
+    .getByRole("complementary")
+    .getByRole("button", { name: /^Search/ })
+    .click();
+  await page.getByRole("combobox").fill("secrets");
+  await expect(page.getByRole("option", { selected: true })).toContainText("Secrets");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("main")).toBeFocused();
+});
+
 test("on a phone the navigation is a drawer, and no page is wider than the screen", async ({ page, open }) => {
   await page.setViewportSize({ width: 360, height: 740 });
   await open("/r");

@@ -15,6 +15,7 @@ export function Scale({ resource, object, onClose }: ActionProps) {
   const [typed, setTyped] = useState<string>();
   const current = scale.value && (scale.value.spec?.replicas ?? 0);
   const replicas = typed ?? String(current ?? "");
+  const isWhole = /^\d+$/.test(replicas);
   const { name, ownerReferences } = object.metadata;
   const controller = ownerReferences?.find((owner) => owner.controller);
   const run = async () => {
@@ -22,13 +23,14 @@ export function Scale({ resource, object, onClose }: ActionProps) {
     return `${name} is scaled to ${Number(replicas)}.`;
   };
   return (
-    <Confirm verb="Scale" name={name} isDisabled={!/^\d+$/.test(replicas)} run={run} onClose={onClose}>
+    <Confirm verb="Scale" name={name} isDisabled={!isWhole} run={run} onClose={onClose}>
       <TextField
         label="Replicas"
         type="number"
         autoFocus
         value={replicas}
         onChange={setTyped}
+        validate={() => (isWhole || typed === undefined ? undefined : "A whole number, 0 or more.")}
         description={current === undefined ? "…" : `It asks for ${current} now.`}
       />
       {controller && (

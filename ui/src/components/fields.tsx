@@ -14,7 +14,7 @@ interface TextFieldProps extends Aria.TextFieldProps {
 export function TextField({ label, description, placeholder, multiline, ...props }: TextFieldProps) {
   const Input = multiline ? Aria.TextArea : Aria.Input;
   return (
-    <Aria.TextField {...props} className="field">
+    <Aria.TextField {...props} validationBehavior="aria" className="field">
       <Aria.Label>{label}</Aria.Label>
       <Input className="input" placeholder={placeholder} spellCheck={false} autoCapitalize="off" />
       {description && <Aria.Text slot="description">{description}</Aria.Text>}

@@ -31,11 +31,12 @@ export function Shell({ children }: { children: ReactNode }) {
   useShortcuts(setOverlay);
   // biome-ignore lint/correctness/useExhaustiveDependencies: each new view starts at its top
   useEffect(() => {
-    // Both need a layout, which the frame needs anyway.
+    // The link that had the focus may be gone with the last view.
+    const isFocusLost = document.activeElement === document.body;
+    // Scrolling and focusing need a layout, which the frame needs anyway.
     const frame = requestAnimationFrame(() => {
       main.current?.scrollTo(0, 0);
-      // The link that had the focus may be gone with the last view.
-      if (document.activeElement === document.body) main.current?.focus();
+      if (isFocusLost && !document.activeElement?.closest("main, [role=dialog]")) main.current?.focus();
     });
     return () => cancelAnimationFrame(frame);
   }, [location]);
@@ -94,7 +95,8 @@ function useShortcuts(setOverlay: (overlay: Overlay) => void): void {
       if (event.defaultPrevented || !(event.target instanceof Element)) return;
       if (event.key === "k" && (event.ctrlKey || event.metaKey)) {
         event.preventDefault();
-        setOverlay("palette");
+        // An open dialog keeps the focus.
+        if (!document.querySelector(".modal")) setOverlay("palette");
       } else if (
         event.key === "/" &&
         !event.target.closest("input, textarea, select, [contenteditable], [role=dialog]")

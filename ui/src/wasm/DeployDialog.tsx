@@ -85,7 +85,6 @@ function Fields({ settings, onChange }: { settings: Settings; onChange: (setting
     value: settings[name],
     onChange: (value: string) => onChange({ ...settings, [name]: value }),
     validate: () => mistakes[name],
-    validationBehavior: "aria" as const,
   });
   return (
     <div className="stack">
