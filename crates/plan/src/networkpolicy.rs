@@ -23,6 +23,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::Value;
 
 use crate::kubelet::static_pod::MIRROR;
 use crate::object::{Labels, annotation, selects};
@@ -331,10 +332,17 @@ impl From<&core::Pod> for Pod {
     }
 }
 
-/// A pod without what [`Pod`] is not made of: all that a node is shown of other nodes' pods. It takes the object of any
+/// Leaves of a pod what [`Pod`] is made of: all that a node is shown of other nodes' pods. It takes the object of any
 /// watch event of pods but an error, so it keeps what a bookmark says.
-#[must_use]
-pub fn redacted(pod: core::Pod) -> core::Pod {
+///
+/// # Errors
+/// When the JSON is no pod's.
+pub fn redact_pod(pod: &mut Value) -> serde_json::Result<()> {
+    *pod = serde_json::to_value(redacted(serde_json::from_value(pod.take())?))?;
+    Ok(())
+}
+
+fn redacted(pod: core::Pod) -> core::Pod {
     let ObjectMeta { name, namespace, uid, resource_version, labels, mut annotations, .. } = pod.metadata;
     if let Some(all) = &mut annotations {
         all.retain(|key, _| key == MIRROR || key == "k8s.io/initial-events-end");

@@ -6,6 +6,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -57,7 +58,7 @@ struct Step {
 
 struct State {
     order: VecDeque<Arc<ObjectKey>>,
-    steps: HashMap<Arc<ObjectKey>, Step>,
+    steps: HashMap<Arc<ObjectKey>, Step, RandomState>,
     closed: bool,
 }
 
@@ -69,7 +70,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new() -> Self {
-        let state = State { order: VecDeque::new(), steps: HashMap::new(), closed: false };
+        let state = State { order: VecDeque::new(), steps: HashMap::default(), closed: false };
         Pending { state: Mutex::new(state), wake: Notify::new() }
     }
 

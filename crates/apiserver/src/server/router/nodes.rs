@@ -10,13 +10,12 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_plan::autonomy::{GATEWAY_CERTIFICATES, gets_gateway_certificates};
-use coracle_plan::networkpolicy::redacted;
+use coracle_plan::networkpolicy::redact_pod;
 use coracle_plan::node_access::node_of;
 use futures::{StreamExt as _, future};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, HeaderValue};
 use http::request::Parts;
 use http::{Response, StatusCode};
-use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use super::Front;
@@ -135,9 +134,4 @@ fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {
         out.push(b'\n');
     }
     Ok(out.into())
-}
-
-fn redact_pod(pod: &mut Value) -> serde_json::Result<()> {
-    *pod = serde_json::to_value(redacted(serde_json::from_value::<Pod>(pod.take())?))?;
-    Ok(())
 }
