@@ -27,19 +27,13 @@ pub(crate) async fn forget_start() {
     let (mut mappings, mut pauses) = (None, STARTS.into_iter());
     while let Some(pause) = pauses.next().or(cfg!(feature = "agent-only").then_some(DEVICE_PERIOD)) {
         tokio::time::sleep(pause).await;
-        purge_heap();
+        crate::heap::purge();
         // Where the system does not list them, they stay.
         let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(unmap) {
             tracing::debug!(%error, "what the start needed stays mapped");
         }
     }
-}
-
-#[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
-fn purge_heap() {
-    // SAFETY: it touches only free memory, and may be called by any thread at any time.
-    unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
 /// Those of [`unwritten`].

@@ -18,6 +18,7 @@ pub mod datadir;
 mod directory;
 pub mod etcd;
 mod footprint;
+pub mod heap;
 mod heartbeats;
 pub mod images;
 pub mod joining;

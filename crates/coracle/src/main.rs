@@ -5,12 +5,10 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use coracle::cli::Cli;
-use coracle::{commands, logs};
+use coracle::{commands, heap, logs};
 
-/// Requests allocate much and briefly, in several threads; the C library's allocator is slow
-/// at that.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: heap::Allocator = heap::Allocator;
 
 fn main() -> ExitCode {
     if let Some(code) = coracle_runtime::compile_if_child() {

@@ -1,0 +1,95 @@
+//! The program's allocator. Requests allocate much and briefly, in several threads; the C library's is slow at that.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use libmimalloc_sys::{mi_collect, mi_malloc, mi_realloc};
+use mimalloc::MiMalloc;
+
+/// The alignment that every block of mimalloc has, in bytes.
+const BLOCK_ALIGN: usize = align_of::<usize>();
+
+/// How often [`purge`] was called.
+static PURGES: AtomicU32 = AtomicU32::new(0);
+
+thread_local! {
+    /// [`PURGES`] when this thread last gave its memory back.
+    static PURGES_SEEN: Cell<u32> = const { Cell::new(0) };
+}
+
+/// mimalloc. [`MiMalloc`] takes the slower path for aligned blocks every time, and this only where it is needed.
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: all blocks are mimalloc's, which frees and resizes them whichever of its functions made them. The plain ones are
+// called only for alignments that every block has.
+#[expect(unsafe_code, reason = "an allocator is an unsafe trait")]
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() > BLOCK_ALIGN {
+            return unsafe { MiMalloc.alloc(layout) };
+        }
+        unsafe { mi_malloc(layout.size()).cast() }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        if layout.align() > BLOCK_ALIGN {
+            return unsafe { MiMalloc.realloc(block, layout, new_size) };
+        }
+        unsafe { mi_realloc(block.cast(), new_size).cast() }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
+
+/// Gives free memory back to the system. A thread can do so only for its own pages: this one does at once, and others
+/// at their next [`purge_if_requested`].
+pub(crate) fn purge() {
+    PURGES.fetch_add(1, Ordering::Relaxed);
+    purge_if_requested();
+}
+
+/// For a thread that is about to sleep; see [`purge`].
+#[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
+pub(crate) fn purge_if_requested() {
+    let requested = PURGES.load(Ordering::Relaxed);
+    if PURGES_SEEN.replace(requested) != requested {
+        // SAFETY: it touches only free memory, and may be called by any thread at any time.
+        unsafe { mi_collect(true) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(unsafe_code, reason = "an allocator is called")]
+    fn blocks_keep_alignment_and_contents_when_they_grow() {
+        for align in [1, 8, 16, 64, 4096] {
+            let layout = |size| Layout::from_size_align(size, align).unwrap();
+            // SAFETY: no size is zero, and each block is given back once, with its layout.
+            unsafe {
+                let blocks: Vec<_> = (1..200).map(|size| (Allocator.alloc(layout(size)), size)).collect();
+                for (block, size) in blocks {
+                    assert_eq!(block.addr() % align, 0, "{size} bytes");
+                    block.write_bytes(7, size);
+                    let grown = Allocator.realloc(block, layout(size), 3 * size);
+                    assert_eq!((grown.addr() % align, grown.add(size - 1).read()), (0, 7), "{size} bytes");
+                    Allocator.dealloc(grown, layout(3 * size));
+                }
+            }
+        }
+    }
+}
