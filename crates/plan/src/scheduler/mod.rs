@@ -24,3 +24,4 @@ pub mod storage;
 #[cfg(test)]
 pub(crate) mod testing;
 pub mod topology;
+mod topology_labels;

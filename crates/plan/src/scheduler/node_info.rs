@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::pod_info::{HostPort, PodInfo, Uid, ips_conflict};
 use super::resources::{Resources, allocatable_pods};
+use super::topology_labels::TopologyLabels;
 
 /// A node as the scheduler sees it.
 #[derive(Debug, Clone)]
@@ -16,6 +17,7 @@ pub struct NodeInfo {
     node: Option<Arc<Node>>,
     /// Copied from the object, which a look at thousands of nodes then need not load.
     taints: Vec<Taint>,
+    topology_labels: TopologyLabels,
     is_unschedulable: bool,
     allocatable: Resources,
     allocatable_pods: i64,
@@ -34,6 +36,7 @@ impl NodeInfo {
             name,
             node: None,
             taints: Vec::new(),
+            topology_labels: TopologyLabels::default(),
             is_unschedulable: false,
             allocatable: Resources::default(),
             allocatable_pods: 0,
@@ -58,7 +61,8 @@ impl NodeInfo {
 
     /// A label of the node.
     pub fn label(&self, key: &str) -> Option<&str> {
-        self.node()?.metadata.labels.as_ref()?.get(key).map(String::as_str)
+        let of_object = || self.node()?.metadata.labels.as_ref()?.get(key).map(String::as_str);
+        self.topology_labels.get(key).or_else(of_object)
     }
 
     /// Its taints.
@@ -123,6 +127,8 @@ impl NodeInfo {
     }
 
     pub(super) fn set_node(&mut self, node: Option<Arc<Node>>) {
+        let labels = node.as_ref().and_then(|node| node.metadata.labels.as_ref());
+        self.topology_labels = labels.map(TopologyLabels::new).unwrap_or_default();
         let spec = node.as_ref().and_then(|node| node.spec.as_ref());
         self.taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
         self.is_unschedulable = spec.and_then(|spec| spec.unschedulable).unwrap_or(false);
