@@ -7,6 +7,7 @@
 //!
 //! It must never write to the API, and never make a follower's slowness another's problem.
 
+mod compact;
 mod raw;
 mod store;
 mod subscription;
@@ -206,14 +207,7 @@ impl<K: Object> Informer<K> {
     ) -> Self {
         let resource = Arc::new(resource);
         let store = Arc::new(Store::new(decode::<K>));
-        let mut config = watcher::Config::default().streaming_lists();
-        config.label_selector = selection.labels;
-        config.field_selector = selection.fields;
-        let api = match &selection.namespace {
-            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &*resource),
-            None => Api::all_with(client.clone(), &*resource),
-        };
-        tokio::spawn(follow(api, config, Arc::clone(&store), Arc::clone(&resource), shutdown));
+        spawn_reflector(client, selection, Arc::clone(&store), Arc::clone(&resource), shutdown);
         Informer { store, resource, shown: Arc::new(|_: &K| true), partition: None }
     }
 
@@ -334,6 +328,24 @@ impl<K: Object> Informer<K> {
     fn all_typed(&self, held: Vec<store::Held>) -> Vec<Arc<K>> {
         held.into_iter().filter_map(|held| typed(held, &self.shown)).collect()
     }
+}
+
+/// Not generic, so that the watch is compiled here and not in each crate that starts one.
+fn spawn_reflector(
+    client: &kube::Client,
+    selection: Selection,
+    store: Arc<Store>,
+    resource: Arc<ApiResource>,
+    shutdown: CancellationToken,
+) {
+    let mut config = watcher::Config::default().streaming_lists();
+    config.label_selector = selection.labels;
+    config.field_selector = selection.fields;
+    let api = match &selection.namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &*resource),
+        None => Api::all_with(client.clone(), &*resource),
+    };
+    tokio::spawn(follow(api, config, store, resource, shutdown));
 }
 
 /// Feeds `store` from the API until shutdown.

@@ -14,6 +14,9 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+/// Bytes of JSON that there is room for from the start: enough for most pods.
+const OBJECT_BYTES: usize = 4096;
+
 /// An object of any kind: the part of its metadata that `T` calls for, and what is kept of the rest.
 #[derive(Clone, Debug)]
 pub struct Watched<T> {
@@ -51,7 +54,8 @@ impl<'de> Deserialize<'de> for RawObject {
     /// Works for `serde_json` alone, and in a watch event only behind its `type`, where every API server
     /// puts the object.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut object = Watched { metadata: ObjectMeta::default(), rest: String::new() };
+        let mut object =
+            Watched { metadata: ObjectMeta::default(), rest: String::with_capacity(OBJECT_BYTES) };
         Copying { object: &mut object, in_metadata: false }.deserialize(deserializer)?;
         Ok(object)
     }

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
@@ -21,6 +22,7 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::compact::compact;
 use super::raw::RawObject;
 use super::subscription::Pending;
 use super::{Object, ObjectKey};
@@ -51,9 +53,12 @@ pub(super) fn typed<K: Object>(held: Held, shown: &Filter<K>) -> Option<Arc<K>> 
 /// Reads an object.
 pub(super) type Decode = fn(&str) -> Result<Held, serde_json::Error>;
 
-/// The [`Decode`] of `K`.
+/// The [`Decode`] of `K`. Never inlined, or fully optimised crates would not use the ones in [`SHARED`].
+#[inline(never)]
 pub(super) fn decode<K: Object>(json: &str) -> Result<Held, serde_json::Error> {
-    Ok(Arc::new(serde_json::from_str::<K>(json)?))
+    let mut object: K = serde_json::from_str(json)?;
+    compact(&mut object);
+    Ok(Arc::new(object))
 }
 
 /// An object with a time for each of its conditions. The API takes some without, such as those of a Service; k8s-openapi
@@ -73,12 +78,15 @@ fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
 /// What several components read. The compiler lets the crates that depend on this one use the
 /// generic functions it has made, so that only one of them takes the time to make these.
 #[used]
-static SHARED: [Decode; 12] = [
+static SHARED: [Decode; 15] = [
     decode::<ConfigMap>,
     decode::<Endpoints>,
     decode::<EndpointSlice>,
+    decode::<Ingress>,
+    decode::<IngressClass>,
     decode::<Lease>,
     decode::<Namespace>,
+    decode::<NetworkPolicy>,
     decode::<Node>,
     decode::<PersistentVolume>,
     decode::<PersistentVolumeClaim>,
@@ -471,6 +479,15 @@ mod tests {
         take(&store, Event::Delete(object("a", 2)));
         take(&store, Event::Apply(again));
         assert_eq!(told(&mut subscription), ["-a", "+a"]);
+    }
+
+    #[test]
+    fn a_pod_keeps_no_room_for_containers_that_it_lacks() {
+        let held = decode::<Pod>(r#"{"spec":{"containers":[{"name":"c"}],"volumes":[{"name":"v"}]}}"#);
+        let all: Filter<Pod> = Arc::new(|_| true);
+        let pod = typed(held.unwrap(), &all).unwrap();
+        let spec = pod.spec.as_ref().unwrap();
+        assert_eq!((spec.containers.capacity(), spec.volumes.as_ref().unwrap().capacity()), (1, 1));
     }
 
     #[test]

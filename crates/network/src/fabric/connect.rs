@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_cri::network::v1::Protocol;
+use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -194,7 +195,17 @@ impl Fabric {
     }
 
     /// Connects to a Service or an address. With the connection comes what counts it, where it is load.
-    pub(super) async fn open(
+    pub(super) fn open<'a>(
+        &'a self,
+        speaker: Speaker<'a>,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> BoxFuture<'a, Result<(Io, Option<Counted>), Error>> {
+        // Compiled here, not in each crate that awaits it.
+        Box::pin(self.reach_service_or_address(speaker, from, to))
+    }
+
+    async fn reach_service_or_address(
         &self,
         speaker: Speaker<'_>,
         from: SocketAddr,

@@ -80,7 +80,8 @@ pub(super) fn ending(cx: &Cx<'_>, ending: Ending) -> PodStatus {
 
 /// The status of every container; `decisions` may be empty for a pod that is being ended.
 pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[Decided<'_>]) -> Statuses {
-    let mut statuses = Statuses { init: Vec::new(), regular: Vec::new(), ephemeral: Vec::new() };
+    let regular = Vec::with_capacity(cx.spec.containers.len());
+    let mut statuses = Statuses { init: Vec::new(), regular, ephemeral: Vec::new() };
     for (index, (kind, container)) in cx.containers().enumerate() {
         let decision = decisions.get(index).map(|(_, _, decision)| decision);
         let status = container_status(cx, kind, container, decision);
