@@ -60,7 +60,7 @@ impl FlowControl {
     ///
     /// # Errors
     /// 429 when the queue is full or the wait too long.
-    pub(crate) async fn admit(&self, what: &Attributes<'_>) -> Result<Option<Seat>, Status> {
+    pub(crate) async fn acquire_seat(&self, what: &Attributes<'_>) -> Result<Option<Seat>, Status> {
         let (lane, flow) = {
             let table = self.table.load();
             let Some(flow) = table.classifier.classify(what) else { return Ok(None) };

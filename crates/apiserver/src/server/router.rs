@@ -293,7 +293,7 @@ impl Front {
             let response = self.until_stopped(response, (running, recorded));
             return Ok(websocket::carry(parts, info, response).await);
         }
-        let _seat = self.admit(&user, info).await?;
+        let _seat = self.acquire_seat(&user, info).await?;
         let _running = self.metrics.start(info.verb.is_write());
         self.authorize_request(&user, info).await?;
         let handled = self.dispatch_limited(parts, info, user, body);
@@ -342,13 +342,13 @@ impl Front {
         outcome
     }
 
-    /// A place among the requests under way, which others of the user may have to leave first.
-    async fn admit(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
-        let admitted = self.flow.admit(&attributes(user, info)).await;
-        if admitted.is_err() {
+    /// Waits for a seat of flow control (KEP-1040).
+    async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
+        let seat = self.flow.acquire_seat(&attributes(user, info)).await;
+        if seat.is_err() {
             self.metrics.refused();
         }
-        admitted
+        seat
     }
 
     /// Ends a streamed body when the server stops, and counts it until then.
