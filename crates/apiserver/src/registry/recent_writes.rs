@@ -24,8 +24,7 @@ const OBJECT_BYTES_MAX: usize = 16 * 1024;
 pub(super) struct RecentWrites(Mutex<VecDeque<(ObjectKey, i64, InternalObject)>>);
 
 impl RecentWrites {
-    /// Remembers an object that was `stored` in this revision. What goes by itself is seldom changed, and custom resources have as many forms as
-    /// versions.
+    /// Remembers an object that was `stored` in this revision. Not a custom resource, which has as many forms as versions.
     pub(super) fn put(
         &self,
         row: &Row,
@@ -34,7 +33,10 @@ impl RecentWrites {
         stored: &Stored,
         mut object: InternalObject,
     ) {
-        if stored.json.len() > OBJECT_BYTES_MAX || row.is_custom() || strategy::of(&row.stored).has_ttl {
+        if stored.json.len() > OBJECT_BYTES_MAX
+            || row.is_custom()
+            || strategy::of(&row.stored).is_seldom_rewritten
+        {
             return;
         }
         meta::set(&mut object, "resourceVersion", revision.to_string());

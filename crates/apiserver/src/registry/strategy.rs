@@ -51,6 +51,8 @@ pub(crate) struct KindSettings {
     pub(crate) garbage_collection: GarbageCollection,
     /// Whether objects go by themselves after a while.
     pub(crate) has_ttl: bool,
+    /// Whether a write is seldom followed at once by another of the same object, so that its value is not worth keeping.
+    pub(crate) is_seldom_rewritten: bool,
     /// Whether the admission of other objects reads the kind. It does not wait for the newest state: who writes one of
     /// these waits until the cache has it.
     pub(crate) is_read_by_admission: bool,
@@ -164,6 +166,7 @@ const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
         return_deleted_object: false,
         garbage_collection: GarbageCollection::DeleteDependents,
         has_ttl: false,
+        is_seldom_rewritten: false,
         is_read_by_admission: false,
         strategy: &Ordinary,
     }
@@ -192,6 +195,11 @@ impl KindSettings {
 
     const fn temporary(mut self) -> Self {
         self.has_ttl = true;
+        self.seldom_rewritten()
+    }
+
+    const fn seldom_rewritten(mut self) -> Self {
+        self.is_seldom_rewritten = true;
         self
     }
 
@@ -237,11 +245,12 @@ static KINDS: &[KindSettings] = &[
     kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
     kind("apiextensions.k8s.io", "customresourcedefinitions")
         .updated_conditionally()
+        .seldom_rewritten()
         .with(&custom::DefinitionStrategy),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
     kind("batch", "jobs").collected(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
     kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
-    kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally(),
+    kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
     kind("networking.k8s.io", "ipaddresses").with(&addresses::IpAddressStrategy),
     kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),

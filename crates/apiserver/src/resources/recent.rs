@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::storage::Facts;
 
 /// Objects of a kind that are remembered: about as many writes as are under way at once.
-const OBJECTS_MAX: usize = 64;
+const OBJECTS_MAX: usize = 256;
 /// Larger objects are not remembered, in bytes.
 const OBJECT_BYTES_MAX: usize = 16 * 1024;
 

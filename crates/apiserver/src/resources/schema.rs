@@ -36,7 +36,7 @@ impl SchemaRef {
 /// The schema of one version of a custom resource.
 pub(crate) struct CustomSchema {
     /// The `openAPIV3Schema` as JSON.
-    written: Vec<u8>,
+    written: Box<[u8]>,
     digest: [u8; 32],
     parsed: OnceLock<Result<Schema, Status>>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct CustomSchema {
 impl CustomSchema {
     /// That of a version's `openAPIV3Schema`.
     pub(crate) fn new(schema: &Value) -> Self {
-        let written = schema.to_string().into_bytes();
+        let written = schema.to_string().into_bytes().into_boxed_slice();
         Self { digest: Sha256::digest(&written).into(), written, parsed: OnceLock::new() }
     }
 

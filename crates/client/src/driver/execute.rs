@@ -193,13 +193,18 @@ impl Executor {
             Write::Create { narration, .. } | Write::Delete { narration, .. } => narration.take(),
             _ => None,
         };
+        let request = request(&write);
+        // Only its name is needed from here on, and the value of a CustomResourceDefinition takes a megabyte.
+        if let Write::Create { object: Value::Object(object), .. } = &mut write {
+            object.retain(|key, _| key == "metadata");
+        }
         let failure = |source: kube::Error| Failure {
             verb: write.verb(),
             kind: write.kind().kind.to_string(),
             name: write.name().to_owned(),
             source: Box::new(source),
         };
-        let result = match request(&write) {
+        let result = match request {
             Ok(request) => self.client.request::<Answer>(request).await,
             Err(error) => Err(kube::Error::HttpError(error)),
         };
