@@ -188,6 +188,9 @@ impl Default for Config {
     }
 }
 
+/// Of [`FakeNode::give_way`]. In a busy thread, tokio runs 61 other tasks for each.
+const YIELDS_PER_TURN: usize = 8;
+
 /// What a kubelet is told about its fake node.
 #[derive(Clone)]
 pub struct FakeNode {
@@ -203,10 +206,12 @@ pub struct FakeNode {
 impl FakeNode {
     /// Lets other tasks go first. Real kubelets have machines of their own; thousands of these would take half of the
     /// processors from the control plane that they are to test. A turn lasts until its thread has nothing else to do, or
-    /// has done a few dozen things: so nobody waits in an idle process, and nobody starves in a busy one.
+    /// has done a few hundred things: so nobody waits in an idle process, and nobody starves in a busy one.
     pub(crate) async fn give_way(&self) {
         let _turn = self.turns.acquire().await;
-        tokio::task::yield_now().await;
+        for _ in 0..YIELDS_PER_TURN {
+            tokio::task::yield_now().await;
+        }
     }
 }
 

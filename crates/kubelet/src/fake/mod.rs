@@ -36,6 +36,8 @@ const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 const NODE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// Nodes renew their Leases in so many batches per period. A batch shares its wake-ups and its commit.
 const HEARTBEAT_BATCHES: u16 = 40;
+/// So many nodes in a row are in one batch: their Leases are close in the store and in every cache.
+const HEARTBEAT_NEIGHBOURS: u16 = 125;
 /// The time between two batches: together they are a Lease's period.
 const HEARTBEAT_STEP: Duration = Duration::from_millis(250);
 /// Pod workers of all nodes that may be about to begin; see [`FakeNode::give_way`].
@@ -113,7 +115,8 @@ impl FakeNodes {
                 group,
                 pod_cidr: format!("{pod_range}/24"),
                 recorder: self.recorder.for_instance(&node_name),
-                heartbeat_origin: self.begun + HEARTBEAT_STEP * u32::from(index % HEARTBEAT_BATCHES),
+                heartbeat_origin: self.begun
+                    + HEARTBEAT_STEP * u32::from(index / HEARTBEAT_NEIGHBOURS % HEARTBEAT_BATCHES),
                 turns: Arc::clone(&self.turns),
             }),
             node_name,
