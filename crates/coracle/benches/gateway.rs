@@ -129,8 +129,12 @@ fn proxying(nginx: &Nginx) -> Figures {
 
 /// Microseconds of CPU per request, and the 99th percentile in milliseconds.
 fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
+    let wrk = |duration| Command::new("wrk").args(["-t1", "-c64", "-d", duration, "--latency", url]).output();
+    // Both proxies begin with open connections to the backend.
+    wrk("1s").unwrap();
     let before = cpu_s();
-    let output = Command::new("wrk").args(["-t1", "-c64", "-d3s", "--latency", url]).output().unwrap();
+    // Long enough that the handshakes at its start are no hundredth of the time.
+    let output = wrk("6s").unwrap();
     let (cpu_s, text) = (cpu_s() - before, String::from_utf8(output.stdout).unwrap());
     assert!(!text.contains("Non-2xx") && !text.contains("errors"), "{text}");
     let requests: f64 =

@@ -1,6 +1,6 @@
 //! Byte streams. They are boxed, so that hyper and rustls are compiled for one type only.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Pieces of up to so many bytes together are copied and sent as one, which costs the kernel less than `writev`.
+const COALESCED_BYTES_MAX: usize = 1024;
 
 /// A connection.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -88,6 +91,11 @@ impl<O: Observer> AsyncWrite for Observed<O> {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if data.iter().map(|piece| piece.len()).sum::<usize>() <= COALESCED_BYTES_MAX {
+            let mut whole = [0; COALESCED_BYTES_MAX];
+            let length = whole.as_mut_slice().write_vectored(data)?;
+            return self.poll_write(cx, &whole[..length]);
+        }
         let polled = Pin::new(&mut self.io).poll_write_vectored(cx, data);
         self.observer.sent(polled.is_pending());
         polled

@@ -6,6 +6,8 @@ mod http;
 mod proxy_protocol;
 #[cfg(test)]
 mod tests;
+#[cfg(target_os = "linux")]
+mod time_slice;
 mod tls;
 mod workers;
 

@@ -35,9 +35,13 @@ impl Workers {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let worker = Worker { runtime: runtime.handle().clone(), pool: Arc::default() };
             let stop = stop.clone();
-            std::thread::Builder::new()
-                .name("gateway".to_owned())
-                .spawn(move || runtime.block_on(stop.cancelled()))?;
+            std::thread::Builder::new().name("gateway".to_owned()).spawn(move || {
+                #[cfg(target_os = "linux")]
+                if let Err(error) = super::time_slice::shorten() {
+                    tracing::debug!(%error, "the gateway's thread keeps the usual time slice");
+                }
+                runtime.block_on(stop.cancelled());
+            })?;
             Ok(worker)
         };
         let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get).min(THREADS_MAX);
