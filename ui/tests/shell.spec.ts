@@ -137,3 +137,25 @@ test("on a phone the navigation is a drawer, and no page is wider than the scree
   expect(await overflow()).toBeLessThanOrEqual(0);
   await expectAccessible(page);
 });
+
+test("a dialog that keys open takes what is typed", async ({ page, open, cluster, namespace }) => {
+  await cluster.apply(web("one"), namespace);
+  await open(`/r/deployments.apps/${namespace}/web`);
+  const [opener, replicas] = [page.getByRole("button", { name: "Scale" }), page.getByLabel("Replicas")];
+  const byPalette = async () => {
+    await page.keyboard.press("Control+k");
+    await page.getByRole("combobox").fill("scale");
+    await expect(page.getByRole("option", { selected: true })).toContainText("Scale");
+    await page.keyboard.press("Enter");
+  };
+  for (const openDialog of [() => opener.press("Enter"), byPalette]) {
+    await openDialog();
+    await expect(replicas).toHaveValue("1");
+    await page.keyboard.type("23");
+    await expect(replicas).toHaveValue("23");
+    await expect(replicas).toHaveJSProperty("spellcheck", false);
+    await page.keyboard.press("Escape");
+    await expect(page.getByRole("dialog")).toBeHidden();
+    await expect(opener).toBeFocused();
+  }
+});

@@ -64,7 +64,6 @@ export function SearchField({
         type="search"
         aria-label={label}
         placeholder={label}
-        spellCheck={false}
         autoCapitalize="off"
         value={value}
         onChange={(event) => onChange(event.target.value)}

@@ -1,6 +1,6 @@
 /** The fields of forms, with React Aria's labelling and validation. */
 import { Check } from "lucide-react";
-import type { ReactNode } from "react";
+import { type ReactNode, useLayoutEffect, useRef } from "react";
 import * as Aria from "react-aria-components";
 
 interface TextFieldProps extends Aria.TextFieldProps {
@@ -10,13 +10,27 @@ interface TextFieldProps extends Aria.TextFieldProps {
   multiline?: boolean;
 }
 
-/** A labelled field for text. */
-export function TextField({ label, description, placeholder, multiline, ...props }: TextFieldProps) {
+/** A labelled field for text. With `autoFocus`, typing replaces the value that it is given, even one that comes late. */
+export function TextField({ label, description, placeholder, multiline, autoFocus, ...props }: TextFieldProps) {
   const Input = multiline ? Aria.TextArea : Aria.Input;
+  const input = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
+  const isEdited = useRef(false);
+  // After a key press React Aria's own `autoFocus` waits, and the dialog takes the focus meanwhile.
+  useLayoutEffect(() => {
+    if (autoFocus) input.current?.focus();
+  }, [autoFocus]);
+  useLayoutEffect(() => {
+    if (autoFocus && props.value && !isEdited.current && document.activeElement === input.current)
+      input.current?.select();
+  }, [autoFocus, props.value]);
+  const onChange = (value: string) => {
+    isEdited.current = true;
+    props.onChange?.(value);
+  };
   return (
-    <Aria.TextField {...props} validationBehavior="aria" className="field">
+    <Aria.TextField {...props} onChange={onChange} validationBehavior="aria" className="field">
       <Aria.Label>{label}</Aria.Label>
-      <Input className="input" placeholder={placeholder} spellCheck={false} autoCapitalize="off" />
+      <Input ref={input} className="input" placeholder={placeholder} autoCapitalize="off" />
       {description && <Aria.Text slot="description">{description}</Aria.Text>}
       <Aria.FieldError className="field-error" />
     </Aria.TextField>

@@ -30,9 +30,9 @@ interface ResourceTableProps {
 /** A table that scrolls within its parent. The arrow keys, Page Up, Page Down, Home and End move between rows. */
 export default function ResourceTable({ resource, columns: served, rows }: ResourceTableProps) {
   const isNarrow = useStore(narrow);
-  const columns = useMemo(() => (isNarrow ? statusSecond(served) : served), [served, isNarrow]);
+  const columns = useMemo(() => (isNarrow ? forPhone(served) : served), [served, isNarrow]);
   const [order, setOrder] = useState<Order>({ column: "", descending: false });
-  const sortedBy = columns.find(({ name }) => name === order.column) ?? columns[0];
+  const sortedBy = columns.find(({ name }) => name === order.column) ?? served[0];
   const sort = useMemo(() => sortedBy && sorter(sortedBy, order.descending), [sortedBy, order.descending]);
   const sorted = useMemo(() => sort?.(rows) ?? rows, [sort, rows]);
   const widths = useWidths(columns, rows);
@@ -135,10 +135,11 @@ const TableRow = memo(
   },
 );
 
-/** A phone has room for two columns. */
-function statusSecond(columns: ShownColumn[]): ShownColumn[] {
-  const status = columns.filter(({ name }) => name === "Status");
-  return columns.filter((column) => !status.includes(column)).toSpliced(1, 0, ...status);
+/** A phone has room for two columns: the link, and the status or an event's object. */
+function forPhone(columns: ShownColumn[]): ShownColumn[] {
+  const links = columns.filter(({ role }) => role === "name");
+  const seconds = columns.filter(({ name }) => name === "Status" || name === "Object");
+  return [...new Set([...links, ...seconds, ...columns])];
 }
 
 /** The width of each column, in pixels. It only grows, so that columns stay put while rows come and go. */

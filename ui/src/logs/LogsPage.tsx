@@ -27,7 +27,6 @@ export default function LogsPage() {
         aria-label="Label selector"
         placeholder="Pods by label, as app=web"
         defaultValue={labelSelector}
-        spellCheck={false}
       />
       <Button type="submit">Select</Button>
     </form>

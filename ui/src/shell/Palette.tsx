@@ -39,7 +39,7 @@ export function Palette({ onClose }: { onClose: () => void }) {
   const destinations = NAVIGATION.flatMap(({ entries }) => entries);
   const kinds = resources.filter((resource) => !destinations.some(({ route }) => route === listRoute(resource)));
   const commands: Command[] = [
-    ...useStore(viewCommands),
+    ...useViewCommands(),
     ...destinations.map(({ label, route, icon }) => {
       const aliases = resources.find((resource) => listRoute(resource) === route)?.shortNames;
       return { label, icon, aliases, run: () => navigate(route) };
@@ -71,6 +71,16 @@ export function NamespacePicker({ onClose }: { onClose: () => void }) {
     shown.push({ label: `Use “${typed}”`, icon: FolderOpen, run: () => namespace.set(typed) });
   }
   return <Picker label="Name of a namespace" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+}
+
+/** They run once the palette has closed and the focus is back, so that a dialog which they open returns it there too. */
+function useViewCommands(): Command[] {
+  const [opener] = useState(document.activeElement);
+  const run = (command: Command) => {
+    if (opener instanceof HTMLElement) opener.focus();
+    command.run();
+  };
+  return useStore(viewCommands).map((command) => ({ ...command, run: () => void setTimeout(run, 0, command) }));
 }
 
 function useNamespaceCommands(): Command[] {
@@ -134,7 +144,6 @@ function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
               aria-controls="commands"
               aria-activedescendant={active >= 0 ? `command-${active}` : undefined}
               placeholder={label}
-              spellCheck={false}
               autoCapitalize="off"
               value={query}
               onChange={(event) => {

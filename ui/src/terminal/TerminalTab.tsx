@@ -59,7 +59,6 @@ export default function TerminalTab({ object }: ObjectProps) {
           className="input mono terminal-command"
           aria-label="Command"
           required
-          spellCheck={false}
           autoCapitalize="off"
           value={command}
           onChange={(event) => setCommand(event.target.value)}

@@ -19,6 +19,9 @@ export interface Ending {
 const CHANNEL = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
 /** Output that may wait for the terminal. WebSockets have no back pressure, so more is dropped. */
 const BACKLOG_BYTES_MAX = 8 << 20;
+/** Browsers do not tell a page why a WebSocket was refused. */
+const REFUSED =
+  "The server refused the session: the container has ended, or only answers HTTP and has no program to run. Debug opens a shell beside it.";
 
 /** Starts the command. Returns the function that hangs up. */
 export function exec(
@@ -38,7 +41,7 @@ export function exec(
   };
   const resize = () => send(CHANNEL.resize, JSON.stringify({ Width: terminal.cols, Height: terminal.rows }));
   const listeners = [terminal.onData((text) => send(CHANNEL.stdin, text)), terminal.onResize(resize)];
-  let ending: Ending = { failed: true, message: "The server refused the session. Is the container still running?" };
+  let ending: Ending = { failed: true, message: REFUSED };
   let backlog = 0;
   socket.onopen = () => {
     ending = { failed: true, message: "The connection was lost." };

@@ -46,6 +46,12 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
       <ErrorNotice error={error} action={`push modules in ${namespace}`} />
       {!isUseless && (
         <form className="stack" onSubmit={submit} noValidate>
+          {module && !canServe(module) && (
+            <Notice tone="warn" title="This module cannot answer requests.">
+              It handles no HTTP and opens no socket. A program that does its work and ends belongs in a Job:{" "}
+              <code>coracle image push</code> it, then <code>kubectl create job</code>.
+            </Notice>
+          )}
           <div className="deploy">
             <Fields settings={settings} onChange={setSettings} />
             <section className="deploy-module" aria-label="The module">
@@ -59,12 +65,6 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
               )}
             </section>
           </div>
-          {module && !canServe(module) && (
-            <Notice tone="warn" title="This module cannot answer requests.">
-              It handles no HTTP and opens no socket. A program that does its work and ends belongs in a Job:{" "}
-              <code>coracle image push</code> it, then <code>kubectl create job</code>.
-            </Notice>
-          )}
           {isValid && !action.pending && <Replacement settings={settings} />}
           <ErrorNotice error={action.error} action={`deploy in ${settings.namespace}`} />
           <div className="dialog-actions">
