@@ -481,13 +481,13 @@ const FUNCTIONS: [(&str, &str); 54] = [
     ("coracle_permissions.path_mode_set", "i32 i32 i32"),
 ];
 
-/// Declares them.
-fn imports() -> String {
+/// Declares those with the names that are wanted.
+fn imports(is_wanted: impl Fn(&str) -> bool) -> String {
     let import = |(name, parameters): (&str, &str)| {
         let (module, function) = name.split_once('.').unwrap_or(("wasi_snapshot_preview1", name));
         format!(r#"(import "{module}" "{function}" (func ${name} (param {parameters}) (result i32)))"#)
     };
-    FUNCTIONS.map(import).concat()
+    FUNCTIONS.into_iter().filter(|(name, _)| is_wanted(name)).map(import).collect()
 }
 
 /// Numbers at which something begins or ends: descriptors, flags, addresses in a memory of one page, its last bytes,
@@ -524,7 +524,6 @@ const EDGES: [i64; 24] = [
 fn calls() {
     // Two buffers, and two paths: what a call may find at small addresses.
     let memory = r#"(memory (export "memory") 1) (data (i32.const 0) "\10\00\00\00\08\00\00\00a/b\00\01\00\00\00tmp/file")"#;
-    let start = imports();
     let seeds: Vec<Vec<u8>> = (0..FUNCTIONS.len() as u8).map(|function| vec![function; 40]).collect();
     let change = |data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random| {
         data.iter_mut().for_each(|byte| *byte = random.next(256) as u8);
@@ -540,6 +539,8 @@ fn calls() {
             }
             body.push_str(&format!("(call ${name}) drop "));
         }
+        // Each signature that is imported has a trampoline to be compiled.
+        let start = imports(|name| body.contains(&format!("${name})")));
         let text = format!(r#"(module {start} {memory} (func (export "_start") {body}))"#);
         attempt(node, &wat::parse_str(text).unwrap()).await.expect("a valid module is refused");
     });
@@ -548,7 +549,7 @@ fn calls() {
 /// Valid modules that call WASI with whatever comes.
 #[test]
 fn module() {
-    let imports = wat::parse_str(format!("(module {})", imports())).unwrap();
+    let imports = wat::parse_str(format!("(module {})", imports(|_| true))).unwrap();
     let exports = r#"(module (func (export "_start")) (memory (export "memory") 1))"#;
     let exports = wat::parse_str(exports).unwrap();
     // What is made of it depends on these bytes alone.
