@@ -6,9 +6,10 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::path::Path;
+use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, panic};
+use std::{fs, panic, thread};
 
 use arbitrary::Unstructured;
 use coracle_corpus::Random;
@@ -28,8 +29,23 @@ const SANDBOX: [u8; 64] = [b's'; 64];
 const CONTAINER: [u8; 64] = [b'c'; 64];
 /// How long a guest may run before it is stopped.
 const A_WHILE: Duration = Duration::from_millis(20);
-/// Panics of this process, on any thread.
+/// See [`count_panics`].
 static PANICS: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts the panics of nodes' threads, which no test would notice. A test's own thread has the test's path as its name,
+/// and its panic is that test's failure alone.
+fn count_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let before = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !thread::current().name().is_some_and(|name| name.contains("::")) {
+                PANICS.fetch_add(1, Ordering::Relaxed);
+            }
+            before(info);
+        }));
+    });
+}
 
 /// Runs a fuzz function with a node of its own.
 fn run(
@@ -38,11 +54,7 @@ fn run(
     change: fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
     fuzz: impl AsyncFn(&Node, &[u8]),
 ) {
-    let before = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
-        PANICS.fetch_add(1, Ordering::Relaxed);
-        before(info);
-    }));
+    count_panics();
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(Node::start());
     coracle_corpus::run_over(name, seeds, change, |data| {

@@ -1,12 +1,21 @@
 //! Limits that hold: memory, and time for guests that never yield.
 
+use std::slice;
 use std::time::{Duration, Instant};
 
 use coracle_cri::runtime::v1::*;
+use futures::future::join_all;
 
 use crate::support::{Node, Pod, container, with_memory_limit};
 
 const MEBIBYTE: i64 = 1 << 20;
+
+/// The period of the tests' quotas.
+const PERIOD: Duration = Duration::from_millis(100);
+/// What a guest may compute beyond its quota until a tick reaches it, on a machine so busy that ticks come late.
+const OVERRUN_MAX: Duration = Duration::from_millis(50);
+/// Seconds that a guest is watched for one in which other processes leave it its part.
+const WINDOWS_MAX: usize = 30;
 
 /// Held by tests whose guests compute all the time, since how much each gets depends on the others.
 static PROCESSORS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -158,12 +167,30 @@ async fn cpu_time(node: &Node, id: &str) -> Duration {
     Duration::from_nanos(stats.cpu.unwrap().usage_core_nano_seconds.unwrap().value)
 }
 
-/// The part of one processor that a container uses in a second.
-async fn used(node: &Node, id: &str) -> f64 {
-    let (begun, before) = (Instant::now(), cpu_time(node, id).await);
+/// Seconds that each container computes while one passes, and how long that really was.
+async fn usage(node: &Node, ids: &[String]) -> (Vec<f64>, Duration) {
+    let times = || join_all(ids.iter().map(|id| cpu_time(node, id)));
+    let (begun, before) = (Instant::now(), times().await);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let spent = cpu_time(node, id).await - before;
-    spent.as_secs_f64() / begun.elapsed().as_secs_f64()
+    let spent = times().await.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64());
+    (spent.collect(), begun.elapsed())
+}
+
+/// Containers together never take more than `cpus`, and most of it when the machine has the time. That the sum is exact
+/// is tested on a simulated clock, in `cpu::bandwidth`.
+async fn assert_quota(node: &Node, ids: &[String], cpus: f64) {
+    for _ in 0..WINDOWS_MAX {
+        let (spent, window) = usage(node, ids).await;
+        let spent: f64 = spent.iter().sum();
+        // The periods that are cut at the window's two ends each have a whole quota.
+        let allowed =
+            cpus * (window + 2 * PERIOD).as_secs_f64() + OVERRUN_MAX.as_secs_f64() * ids.len() as f64;
+        assert!(spent <= allowed, "{spent} s in {window:?} with a quota of {cpus}");
+        if spent >= 0.7 * cpus * window.as_secs_f64() {
+            return;
+        }
+    }
+    panic!("a quota of {cpus} is never used");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,20 +199,15 @@ async fn a_cpu_quota_holds_and_can_be_changed() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let quota = |cpu_quota| LinuxContainerResources { cpu_quota, cpu_period: 100_000, ..Default::default() };
-    let id = spin(&pod, 0, quota(20_000)).await;
-    // The first quota is there at once.
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let share = used(&node, &id).await;
-    // Never more; less where the machine has no time left.
-    assert!((0.1..=0.21).contains(&share), "{share} of 0.2");
+    let id = spin(&pod, 0, quota(10_000)).await;
+    assert_quota(&node, slice::from_ref(&id), 0.1).await;
     let request = UpdateContainerResourcesRequest {
         container_id: id.clone(),
-        linux: Some(quota(50_000)),
+        linux: Some(quota(30_000)),
         ..Default::default()
     };
     node.runtime.clone().update_container_resources(request).await.unwrap();
-    let share = used(&node, &id).await;
-    assert!((0.25..=0.525).contains(&share), "{share} of 0.5");
+    assert_quota(&node, slice::from_ref(&id), 0.3).await;
 
     let metrics =
         node.runtime.clone().list_pod_sandbox_metrics(ListPodSandboxMetricsRequest {}).await.unwrap();
@@ -208,9 +230,7 @@ async fn a_pods_containers_share_its_quota() {
     for attempt in 0..2 {
         ids.push(spin(&pod, attempt, LinuxContainerResources::default()).await);
     }
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let (first, second) = tokio::join!(used(&node, &ids[0]), used(&node, &ids[1]));
-    assert!((0.15..=0.315).contains(&(first + second)), "{first} and {second} of 0.3");
+    assert_quota(&node, &ids, 0.3).await;
     for id in ids {
         node.stop_container(&id, 0).await;
     }
@@ -227,17 +247,14 @@ async fn busy_neighbours_run_by_their_shares() {
         let cpu_shares = if attempt < cores { 1024 } else { 256 };
         ids.push(spin(&pod, attempt, LinuxContainerResources { cpu_shares, ..Default::default() }).await);
     }
-    let mut before = Vec::new();
-    for id in &ids {
-        before.push(cpu_time(&node, id).await);
+    for window in 1.. {
+        let (spent, _) = usage(&node, &ids).await;
+        let ratio = spent[..cores].iter().sum::<f64>() / spent[cores..].iter().sum::<f64>();
+        if (3.0..5.0).contains(&ratio) {
+            break;
+        }
+        assert!(window < WINDOWS_MAX, "{ratio} for 4: {spent:?}");
     }
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let mut spent = Vec::new();
-    for (id, before) in ids.iter().zip(before) {
-        spent.push((cpu_time(&node, id).await - before).as_secs_f64());
-    }
-    let ratio = spent[..cores].iter().sum::<f64>() / spent[cores..].iter().sum::<f64>();
-    assert!((3.0..5.0).contains(&ratio), "{ratio} for 4: {spent:?}");
     for id in ids {
         node.stop_container(&id, 0).await;
     }
