@@ -7,7 +7,6 @@
 //!
 //! It must never write to the API, and never make a follower's slowness another's problem.
 
-mod compact;
 mod raw;
 mod store;
 mod subscription;

@@ -22,7 +22,6 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::compact::compact;
 use super::raw::RawObject;
 use super::subscription::Pending;
 use super::{Object, ObjectKey};
@@ -56,9 +55,7 @@ pub(super) type Decode = fn(&str) -> Result<Held, serde_json::Error>;
 /// The [`Decode`] of `K`. Never inlined, or fully optimised crates would not use the ones in [`SHARED`].
 #[inline(never)]
 pub(super) fn decode<K: Object>(json: &str) -> Result<Held, serde_json::Error> {
-    let mut object: K = serde_json::from_str(json)?;
-    compact(&mut object);
-    Ok(Arc::new(object))
+    Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
 
 /// An object with a time for each of its conditions. The API takes some without, such as those of a Service; k8s-openapi
@@ -479,15 +476,6 @@ mod tests {
         take(&store, Event::Delete(object("a", 2)));
         take(&store, Event::Apply(again));
         assert_eq!(told(&mut subscription), ["-a", "+a"]);
-    }
-
-    #[test]
-    fn a_pod_keeps_no_room_for_containers_that_it_lacks() {
-        let held = decode::<Pod>(r#"{"spec":{"containers":[{"name":"c"}],"volumes":[{"name":"v"}]}}"#);
-        let all: Filter<Pod> = Arc::new(|_| true);
-        let pod = typed(held.unwrap(), &all).unwrap();
-        let spec = pod.spec.as_ref().unwrap();
-        assert_eq!((spec.containers.capacity(), spec.volumes.as_ref().unwrap().capacity()), (1, 1));
     }
 
     #[test]
