@@ -150,7 +150,7 @@ impl Registry {
             cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
         let (mut rows, mut open) = (Vec::new(), Vec::new());
         for object in cache.snapshot(&KeyScope::All, None).objects {
-            match object.value().take_if(|definition| is_in_effect(definition, row, &index)) {
+            match object.value().filter(|definition| is_in_effect(definition, &index)) {
                 Some(definition) => {
                     rows.extend(rows_of(&definition, false, &self.0.encryption, &self.0.outbound));
                     self.0.definitions.lock().insert(object.name().to_owned(), object.revision);
@@ -301,8 +301,15 @@ impl Registry {
             tokio::spawn(self.clone().clean_up(name.to_owned()));
             return Ok(true);
         }
-        let NameAcceptance { is_established, has_new_status } = update_status(&mut definition, row, &index);
-        if has_new_status {
+        let before = without_versions(&definition);
+        let mut settled = before.clone();
+        let is_established = accept_names(&mut settled, &index, crate::clock::now());
+        if settled != before {
+            if let Ok(schema) = row.schema.get() {
+                managed::update(Some(&before), &mut settled, schema, &fields::writer(row, MANAGER, "status"));
+            }
+            definition["metadata"] = settled["metadata"].take();
+            definition["status"] = settled["status"].take();
             let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition));
             let value = value.map_err(|_| StorageError::Store(coracle_store::Error::RequestTooLarge))?;
             match storage::put(&*self.0.storage.kv, key.bytes(), kv, value).await? {
@@ -415,31 +422,21 @@ impl Registry {
 
 /// Whether a stored definition is served as it is: nothing about its names, its status or its end is
 /// left to do.
-fn is_in_effect(definition: &mut Value, row: &Row, builtin: &ResourceIndex) -> bool {
-    let NameAcceptance { is_established, has_new_status } = update_status(definition, row, builtin);
-    is_established && !has_new_status && !meta::is_deleting(definition)
+fn is_in_effect(definition: &Value, builtin: &ResourceIndex) -> bool {
+    let mut settled = without_versions(definition);
+    !meta::is_deleting(definition)
+        && accept_names(&mut settled, builtin, crate::clock::now())
+        && settled["status"] == definition["status"]
 }
 
-/// The outcome of [`update_status`].
-struct NameAcceptance {
-    is_established: bool,
-    has_new_status: bool,
-}
-
-/// [`accept_names`], with the server as the manager of what that changes. `row` is that of definitions.
-fn update_status(definition: &mut Value, row: &Row, index: &ResourceIndex) -> NameAcceptance {
-    // Schemas take megabytes as values, and have no part in this: they are neither copied nor compared.
-    let versions = definition.pointer_mut("/spec/versions").map(Value::take);
-    let before = definition.clone();
-    let is_established = accept_names(definition, index, crate::clock::now());
-    let has_new_status = *definition != before;
-    if has_new_status && let Ok(schema) = row.schema.get() {
-        managed::update(Some(&before), definition, schema, &fields::writer(row, MANAGER, "status"));
-    }
-    if let Some(versions) = versions {
-        definition["spec"]["versions"] = versions;
-    }
-    NameAcceptance { is_established, has_new_status }
+/// A copy of what [`accept_names`] reads and writes. The versions' schemas take megabytes as values.
+fn without_versions(definition: &Value) -> Value {
+    let spec = &definition["spec"];
+    json!({
+        "metadata": definition["metadata"],
+        "spec": {"group": spec["group"], "names": spec["names"]},
+        "status": definition["status"],
+    })
 }
 
 /// Decides which names a definition gets and writes that into its status; true when it is
