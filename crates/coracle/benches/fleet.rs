@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 /// That of the program.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
 
 /// Agents that start at a time.
 const STARTS_MAX: usize = 32;

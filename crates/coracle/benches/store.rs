@@ -31,7 +31,7 @@ use up::fsync_ms;
 
 /// The load shall not cost more than it must: both servers share its cores.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
 
 /// How long one workload runs.
 const WINDOW: Duration = Duration::from_secs(2);
