@@ -21,7 +21,7 @@ const CHANNEL = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
 const BACKLOG_BYTES_MAX = 8 << 20;
 /** Browsers do not tell a page why a WebSocket was refused. */
 const REFUSED =
-  "The server refused the session: the container has ended, or only answers HTTP and has no program to run. Debug opens a shell beside it.";
+  "The server refused the session. You may lack the right to it, or the container has ended or only answers HTTP; then Debug opens a shell beside it.";
 
 /** Starts the command. Returns the function that hangs up. */
 export function exec(
