@@ -15,7 +15,6 @@ use coracle_api::status::Status;
 use coracle_machinery::kinds::Kind;
 use coracle_machinery::{convert, decode, defaults, kinds};
 use coracle_store::KeyValue;
-use foldhash::fast::RandomState;
 use serde_json::Value;
 
 use crate::resources::recent::RecentFacts;
@@ -222,7 +221,7 @@ impl Codec for StoredKind {
 /// What is served at one moment.
 pub struct ResourceIndex {
     rows: Vec<Arc<Row>>,
-    by_plural: HashMap<String, Vec<usize>, RandomState>,
+    by_plural: HashMap<String, Vec<usize>>,
     generation: u64,
 }
 
@@ -252,7 +251,7 @@ impl ResourceIndex {
     }
 
     fn of(rows: Vec<Arc<Row>>, generation: u64) -> Self {
-        let mut by_plural: HashMap<String, Vec<usize>, RandomState> = HashMap::default();
+        let mut by_plural: HashMap<String, Vec<usize>> = HashMap::new();
         for (at, row) in rows.iter().enumerate() {
             by_plural.entry(row.resource.plural.to_string()).or_default().push(at);
         }

@@ -6,7 +6,6 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -58,7 +57,7 @@ struct Step {
 
 struct State {
     order: VecDeque<Arc<ObjectKey>>,
-    steps: HashMap<Arc<ObjectKey>, Step, RandomState>,
+    steps: HashMap<Arc<ObjectKey>, Step>,
     closed: bool,
 }
 
@@ -70,7 +69,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new() -> Self {
-        let state = State { order: VecDeque::new(), steps: HashMap::default(), closed: false };
+        let state = State { order: VecDeque::new(), steps: HashMap::new(), closed: false };
         Pending { state: Mutex::new(state), wake: Notify::new() }
     }
 

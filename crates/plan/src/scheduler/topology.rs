@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use foldhash::fast::RandomState;
 use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -59,7 +58,7 @@ pub struct EligibleNodes {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DomainCounts {
     /// Domains without a pod are left out.
-    pods: HashMap<String, usize, RandomState>,
+    pods: HashMap<String, usize>,
     /// How many domains have each number of pods.
     histogram: BTreeMap<usize, usize>,
     /// How many domains the eligible nodes have; 0 for a query that names none.

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_store::{KeyRange, Kv, RangeRequest, Tracking, WatchMessage, WatchRequest, WatchStream};
-use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -50,7 +49,7 @@ pub(crate) struct Caches(Arc<Shared>);
 struct Shared {
     kv: Arc<dyn Kv>,
     history_bytes_max: usize,
-    kinds: RwLock<HashMap<String, Arc<KindCache>, RandomState>>,
+    kinds: RwLock<HashMap<String, Arc<KindCache>>>,
     progress: watch::Sender<i64>,
 }
 
