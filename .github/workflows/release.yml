@@ -5,7 +5,7 @@
 # - For macOS, Coracle has passed `cargo check`; it has never been linked or run there. Those jobs may fail without failing
 #   the rest, and a release then has no files for macOS.
 #
-# The programs have the profile `dist` without the profile-guided step of `cargo xtask dist`.
+# The programs for glibc are built twice, and optimised for what the first build counted under load (docs/releasing.md).
 name: Release
 
 on:
@@ -37,7 +37,7 @@ jobs:
           - { target: aarch64-apple-darwin, runner: macos-15 }
     runs-on: ${{ matrix.runner }}
     continue-on-error: ${{ startsWith(matrix.runner, 'macos') }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       TARGET: ${{ matrix.target }}
       GLIBC: ${{ matrix.glibc }}
@@ -46,19 +46,24 @@ jobs:
         with:
           persist-credentials: false
 
+      - name: Install the linker, and what the load needs
+        if: runner.os == 'Linux'
+        run: |
+          python3 -m venv "$RUNNER_TEMP/zig"
+          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild ziglang
+          echo "$RUNNER_TEMP/zig/bin" >> "$GITHUB_PATH"
+          sudo apt-get update
+          sudo apt-get install -y nginx wrk
+          # The gateway's load runs in a user namespace.
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+
       - name: Build
         run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target "$TARGET"
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools --target "$TARGET"
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
           export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
-          cargo xtask ui
-          build=build
-          if [ "$RUNNER_OS" = Linux ]; then
-            python3 -m venv "$RUNNER_TEMP/zig"
-            "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild ziglang
-            PATH=$RUNNER_TEMP/zig/bin:$PATH build=zigbuild
-          fi
-          cargo "$build" --locked -p coracle --profile dist --target "$TARGET$GLIBC"
+          cargo fetch --locked
+          cargo xtask dist --target "$TARGET"
           "target/$TARGET/dist/coracle" version
 
       - uses: actions/upload-artifact@v5
@@ -70,7 +75,7 @@ jobs:
         if: runner.os == 'Linux'
         run: |
           CORACLE_BUILD_DATE=$(TZ=UTC git log -1 --date=format-local:%FT%TZ --format=%cd)
-          export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE PATH=$RUNNER_TEMP/zig/bin:$PATH
+          export CORACLE_GIT_COMMIT=$GITHUB_SHA CORACLE_BUILD_DATE
           cargo zigbuild --locked -p coracle --features agent-only --profile agent --target "$TARGET$GLIBC"
 
       - uses: actions/upload-artifact@v5

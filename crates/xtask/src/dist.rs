@@ -11,14 +11,18 @@ use crate::compiler::Compiler;
 use crate::layers::metadata;
 use crate::{cargo_command, run};
 
-/// The load: pods from create to Ready, and each kind of request.
-const BENCHMARKS: [&str; 2] = ["cluster", "api"];
+/// The load: pods from create to Ready, each kind of request, and the scheduling of many pods on many nodes.
+const BENCHMARKS: [&str; 3] = ["cluster", "api", "scale"];
 /// Requests through the gateway, and the programs that this load needs.
 const GATEWAY_BENCHMARK: (&str, [&str; 5]) = ("gateway", ["nginx", "wrk", "ip", "openssl", "unshare"]);
 /// And modules to compile, of `wasm-samples/prebuilt`: code that the load never runs is optimised for size.
 const MODULES: [&str; 2] = ["toolbox", "coreutils"];
 /// The oldest C library that a portable program runs with: CentOS 7's, and that of Python's manylinux2014.
 const GLIBC: &str = "2.17";
+/// `coracle::commands::run`, as symbols spell it.
+const MANGLED_PATH: &str = "7coracle8commands3run";
+/// Cargo's default, which `cargo zigbuild` turns off. That changes every symbol, so that counts would fit no function.
+const SAME_SYMBOLS: [&str; 2] = ["--config", "target-applies-to-host=true"];
 
 /// Of `Cargo.toml`.
 #[derive(Clone, Copy)]
@@ -27,41 +31,59 @@ enum Profile {
     Agent,
 }
 
-/// Builds the program twice, the second time with what the first counted under load, and says where it is.
+/// Builds the program and says where it is. With a `target` it runs on old systems too; without, on this one and newer.
 ///
 /// # Errors
-/// When a build or a benchmark fails, and without an `llvm-profdata` that fits the compiler.
-pub fn build(root: &Path) -> Result<()> {
+/// When a build or a benchmark fails, without an `llvm-profdata` that fits the compiler, and without `cargo-zigbuild`
+/// for a `target` of Linux.
+pub fn build(root: &Path, target: Option<&str>) -> Result<()> {
     let compiler = Compiler::ask()?;
-    let profile = train(root, &compiler)?;
-    println!(
-        "{}",
-        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-use=", &profile))?.display()
-    );
+    let subcommand = target.map_or(Ok("build"), portable_build)?;
+    println!("{}", optimise(root, &compiler, subcommand, target.unwrap_or(&compiler.host))?.display());
     Ok(())
 }
 
-/// Builds a program for each target that runs on old systems too; answers targets and paths. Counts fit only the
-/// target that they were taken on, so others than this machine's are optimised without.
+/// Builds a program for each target that runs on old systems too; answers targets and paths.
 ///
 /// # Errors
-/// As [`build`], and without `cargo-zigbuild` for Linux.
+/// As [`build`].
 pub fn build_portable(
     root: &Path,
     compiler: &Compiler,
     targets: &[String],
 ) -> Result<Vec<(String, PathBuf)>> {
-    let build = |target: &String| {
-        let flags = if *target == compiler.host {
-            flag("-Cprofile-use=", &train(root, compiler)?)
-        } else {
-            OsString::new()
-        };
-        Ok((target.clone(), compile(root, portable_build(target)?, target, Profile::Dist, &flags)?))
-    };
+    let build =
+        |target: &String| Ok((target.clone(), optimise(root, compiler, portable_build(target)?, target)?));
     // Before an hour of training.
     targets.iter().try_for_each(|target| portable_build(target).map(drop))?;
     targets.iter().map(build).collect()
+}
+
+/// Builds twice, the second time with what the first counted under load. Counts fit only the target that they were taken
+/// on, and the load reads `/proc`: for another target than this machine's, or than Linux, it builds once and without.
+fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) -> Result<PathBuf> {
+    if !cfg!(target_os = "linux") || target != compiler.host {
+        return compile(root, subcommand, target, Profile::Dist, OsStr::new(""));
+    }
+    let counts = train(root, compiler)?;
+    let program = compile(root, subcommand, target, Profile::Dist, &flag("-Cprofile-use=", &counts))?;
+    check_counts_fit(compiler, &counts, &program.with_file_name("libcoracle.rlib"))?;
+    Ok(program)
+}
+
+/// Counts are found by symbols, which have a hash of Cargo's settings. Where that differs between the two builds, the
+/// compiler ignores them all and says nothing.
+fn check_counts_fit(compiler: &Compiler, counts: &Path, library: &Path) -> Result<()> {
+    let mut show = Command::new(compiler.profile_merger()?);
+    let shown = show.args(["show", "--function", MANGLED_PATH]).arg(counts).output()?.stdout;
+    let code = std::fs::read(library).with_context(|| library.display().to_string())?;
+    let (shown, code) = (String::from_utf8_lossy(&shown), String::from_utf8_lossy(&code));
+    let mut symbols = shown.lines().filter(|line| line.contains(MANGLED_PATH));
+    ensure!(
+        symbols.any(|symbol| code.contains(symbol.trim().trim_end_matches(':'))),
+        "the counts were not used: the two builds have different symbols; compare their `-C metadata`"
+    );
+    Ok(())
 }
 
 /// Builds the small program for devices, which has no control plane; answers its path.
@@ -121,8 +143,10 @@ fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flag: 
         Profile::Dist => ("dist", &[]),
         Profile::Agent => ("agent", &["--features", "agent-only"]),
     };
+    let settings: &[&str] = if flag.is_empty() { &[] } else { &SAME_SYMBOLS };
     let arguments =
-        [&[subcommand, "-p", "coracle", "--profile", profile, "--target", &named], features].concat();
+        [&[subcommand, "-p", "coracle", "--profile", profile, "--target", &named], features, settings]
+            .concat();
     run(cargo_command(root, &arguments).env("CARGO_ENCODED_RUSTFLAGS", flag), &arguments)?;
     Ok(metadata(root)?.target_directory.join(target).join(profile).join("coracle"))
 }

@@ -49,7 +49,11 @@ enum Task {
     /// Builds the web console with npm; the next build of the program embeds it.
     Ui,
     /// Builds the program that ships, optimised for its work under load. Takes two builds.
-    Dist,
+    Dist {
+        /// Build it as `release` does for this target, so that it runs on old systems too.
+        #[arg(long, value_name = "TRIPLE")]
+        target: Option<String>,
+    },
     /// Makes the files of a release: tarballs, packages for Debian, Python and npm, an image.
     Release(release::Release),
     /// Builds the agent for arm64, and has it run a pod under qemu beside a node of this machine.
@@ -68,7 +72,7 @@ fn main() -> Result<()> {
         }
         Task::Fix => fix(&root),
         Task::Ui => ui::build(&root),
-        Task::Dist => ui::build(&root).and_then(|()| dist::build(&root)),
+        Task::Dist { target } => ui::build(&root).and_then(|()| dist::build(&root, target.as_deref())),
         Task::Release(release) => release.run(&root),
         Task::Arm64 => arm64::check(&root),
         Task::Map => {
