@@ -1,8 +1,10 @@
 """Each package is installed as the documentation says, and runs the README's sample. `pytest -rP` shows the times."""
 
 import contextlib
+import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import sys
@@ -11,6 +13,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from conftest import ARCH
 from support import background, commands, example, need, read_until, run, sh
 
 pytestmark = pytest.mark.usefixtures("user")
@@ -25,14 +28,19 @@ def timed(what):
     print(f"{what}: {time.monotonic() - began:.2f} s")
 
 
+def ask_sample(cluster, coracle="coracle"):
+    _, deploy, curl = commands("README.md", "**Deploy WebAssembly.**")
+    with timed("the sample answers"):
+        read_until(cluster, "kubeconfig: ")
+        [port] = re.findall(r"https://hello.localhost:(\d+)/", sh(deploy.replace("coracle", coracle, 1)))
+        assert "Hello from hello-" in sh(curl.replace("8443", port))
+
+
 def run_sample():
     need("curl")
-    up, deploy, curl = commands("README.md", "**Deploy WebAssembly.**")
+    up, *_ = commands("README.md", "**Deploy WebAssembly.**")
     with background(f"exec {up} {FREE_PORTS}") as cluster:
-        with timed("the sample answers"):
-            read_until(cluster, "kubeconfig: ")
-            [port] = re.findall(r"https://hello.localhost:(\d+)/", sh(deploy))
-            assert "Hello from hello-" in sh(curl.replace("8443", port))
+        ask_sample(cluster)
         cluster.send_signal(signal.SIGTERM)
         assert cluster.wait() == 0
     assert sh("coracle-ci run -- printenv CORACLE_NODE_IP").startswith("127.")
@@ -86,3 +94,27 @@ def test_the_deb(home, release, monkeypatch):
     assert (home / "root/usr/share/man/man1/coracle.1.gz").is_file()
     monkeypatch.setenv("PATH", str(home / "root/usr/bin"), prepend=os.pathsep)
     run_sample()
+
+
+def test_the_image_as_some_user_with_a_read_only_root(home, release):
+    archives = list(release.glob(f"coracle-*-{'amd64' if ARCH == 'x86_64' else 'arm64'}.oci.tar"))
+    if not archives:
+        pytest.skip("this release has no static program, and so no image")
+    need("skopeo", "umoci", "bwrap", "curl")
+    run("skopeo", "copy", f"oci-archive:{archives[0]}", "oci:layout:image")
+    run("umoci", "raw", "unpack", "--rootless", "--image=layout:image", "root")
+    config = json.loads(run("skopeo", "inspect", "--config", "oci:layout:image"))["config"]
+    sandbox = shlex.split("bwrap --unshare-user --uid 4711 --gid 4711 --ro-bind root / --clearenv")
+    # The mount points that an engine adds.
+    for name in ("proc", "dev"):
+        (home / "root" / name).mkdir()
+        sandbox += [f"--{name}", f"/{name}"]
+    for volume in config["Volumes"]:
+        (home / f"volumes{volume}").mkdir(parents=True)
+        sandbox += ["--bind", f"volumes{volume}", volume]
+    for variable in config["Env"]:
+        sandbox += ["--setenv", *variable.split("=", 1)]
+    coracle = shlex.join(sandbox + config["Entrypoint"])
+    # Not the image's own arguments, which listen on every address.
+    with background(f"exec {coracle} up {FREE_PORTS}") as cluster:
+        ask_sample(cluster, coracle)
