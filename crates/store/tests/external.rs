@@ -184,6 +184,8 @@ async fn compaction_under_a_watch() {
 struct Cable {
     endpoint: String,
     whole: tokio::sync::watch::Sender<bool>,
+    /// Read-locked by each connection while it relays.
+    relaying: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Cable {
@@ -192,23 +194,34 @@ impl Cable {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (whole, state) = tokio::sync::watch::channel(true);
+        let cable = Self { endpoint, whole, relaying: Arc::default() };
+        let relaying = Arc::clone(&cable.relaying);
         tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let (target, mut state) = (target.clone(), state.clone());
+                let guard = Arc::clone(&relaying).read_owned().await;
                 tokio::spawn(async move {
                     let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
                     tokio::select! {
-                        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+                        biased;
                         _ = state.wait_for(|whole| !whole) => {}
+                        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
                     }
+                    drop(guard);
                 });
             }
         });
-        Self { endpoint, whole }
+        cable
     }
 
-    fn set(&self, whole: bool) {
-        self.whole.send_replace(whole);
+    /// Returns when no more bytes can pass.
+    async fn cut(&self) {
+        self.whole.send_replace(false);
+        drop(self.relaying.write().await);
+    }
+
+    fn mend(&self) {
+        self.whole.send_replace(true);
     }
 }
 
@@ -224,20 +237,20 @@ async fn what_happens_behind_a_cut_cable() {
     let mut quiet = watch(&far, "/quiet/", 0).await.unwrap();
     let begin = insist(&near, "/b/a", "0").await;
     assert_eq!(next(&mut stream).await, Ok((begin, "0".into())));
-    cable.set(false);
+    cable.cut().await;
     for i in 1..5 {
         insist(&near, "/b/a", &i.to_string()).await;
     }
-    cable.set(true);
+    cable.mend();
     for i in 1..5 {
         assert_eq!(next(&mut stream).await, Ok((begin + i, i.to_string())), "nothing lost, nothing twice");
     }
 
-    cable.set(false);
+    cable.cut().await;
     insist(&near, "/b/a", "5").await;
     let end = insist(&near, "/b/a", "6").await;
     near.compact(end).await.unwrap();
-    cable.set(true);
+    cable.mend();
     let compacted = Err(Error::Compacted { compact_revision: end });
     assert_eq!(next(&mut stream).await, compacted, "a gap is never silent");
     assert_eq!(next(&mut quiet).await, compacted, "not even where nobody knows whether there is one");
