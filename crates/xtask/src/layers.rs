@@ -82,8 +82,17 @@ const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", 
 pub struct Metadata {
     /// Where builds go.
     pub target_directory: PathBuf,
+    /// Where intermediate files go; by default the same.
+    pub build_directory: PathBuf,
     packages: Vec<Package>,
     workspace_members: BTreeSet<String>,
+}
+
+impl Metadata {
+    /// The names of the workspace's packages.
+    pub fn package_names(&self) -> impl Iterator<Item = &str> {
+        self.packages.iter().map(|package| package.name.as_str())
+    }
 }
 
 #[derive(Deserialize)]
@@ -221,8 +230,7 @@ mod tests {
     fn tests_take_our_crates_as_the_program_does() {
         let dependency = |name| serde_json::json!({"name": name, "kind": "dev", "features": ["more"]});
         let package = serde_json::json!({"id": "a", "name": "a", "dependencies": [dependency("a"), dependency("tokio")]});
-        let metadata =
-            serde_json::json!({"packages": [package], "workspace_members": ["a"], "target_directory": "."});
+        let metadata = serde_json::json!({"packages": [package], "workspace_members": ["a"], "target_directory": ".", "build_directory": "."});
         assert_eq!(features_for_tests(&serde_json::from_value(metadata).expect("metadata")).count(), 1);
     }
 }

@@ -18,6 +18,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{Parser, Subcommand};
 
+use crate::test::Build;
+
 const LINT: [&str; 7] = ["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"];
 /// Cargo locks the build folder until it has seen that the tests are built. Were the lints first, the tests would wait.
 const TESTS_HEAD_START: Duration = Duration::from_secs(5);
@@ -40,6 +42,9 @@ enum Task {
     /// Runs tests as the gate does: the program optimised, the tests themselves not.
     #[command(disable_help_flag = true)]
     Test {
+        /// Leave Coracle's own crates unoptimised too, and compile them incrementally. Must come first.
+        #[arg(short, long)]
+        incremental: bool,
         /// Those of `cargo test`, such as `--test e2e NAME`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
@@ -67,8 +72,9 @@ fn main() -> Result<()> {
     let root = root()?;
     match Cli::parse().task {
         Task::Verify { no_tests } => verify(&root, no_tests),
-        Task::Test { arguments } => {
-            test::cargo_test(&root, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
+        Task::Test { incremental, arguments } => {
+            let build = if incremental { Build::Incremental } else { Build::Optimised };
+            test::cargo_test(&root, build, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
         }
         Task::Fix => fix(&root),
         Task::Ui => ui::build(&root),
@@ -110,7 +116,7 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
 
 /// Tests wait for much of their time, and the lints take what they leave of the processors.
 fn test_and_lint(root: &Path) -> Result<()> {
-    test::cargo_test(root, &["--no-run"])?;
+    test::cargo_test(root, Build::Optimised, &["--no-run"])?;
     std::thread::scope(|scope| {
         let lints = scope.spawn(|| {
             std::thread::sleep(TESTS_HEAD_START);
@@ -118,7 +124,7 @@ fn test_and_lint(root: &Path) -> Result<()> {
             nice.args(["-n", "19"]).arg(cargo_program());
             with_arguments(nice, root, &LINT).output()
         });
-        let tested = test::cargo_test(root, &["--no-fail-fast"]);
+        let tested = test::cargo_test(root, Build::Optimised, &["--no-fail-fast"]);
         let linted = lints.join().map_err(|_| anyhow!("the thread of the lints panicked"))??;
         println!("$ cargo {}\n{}", LINT.join(" "), String::from_utf8_lossy(&linted.stderr));
         ensure!(linted.status.success(), "cargo clippy failed");
