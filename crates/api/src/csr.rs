@@ -10,7 +10,7 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 /// Whom a certificate would be for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Requested {
+pub struct RequestedIdentity {
     /// The common name: the user.
     pub user: String,
     /// The organisations: the groups.
@@ -27,15 +27,15 @@ pub struct Requested {
 ///
 /// # Errors
 /// Why it is no request.
-pub fn requested(encoded: &str) -> Result<Requested, String> {
+pub fn requested(encoded: &str) -> Result<RequestedIdentity, String> {
     let pem = envelope(encoded)?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
     let subject = &request.certification_request_info.subject;
     let text = |name: &AttributeTypeAndValue<'_>| name.as_str().map(str::to_owned).unwrap_or_default();
-    let mut requested = Requested {
+    let mut requested = RequestedIdentity {
         user: subject.iter_common_name().next().map(text).unwrap_or_default(),
         groups: subject.iter_organization().map(text).collect(),
-        ..Requested::default()
+        ..RequestedIdentity::default()
     };
     for extension in request.requested_extensions().into_iter().flatten() {
         let ParsedExtension::SubjectAlternativeName(names) = extension else { continue };

@@ -89,7 +89,7 @@ impl Quantity {
 
     /// The text that an object keeps for a JSON string or number: as it was written, if the digits are
     /// such as the canonical form could have, otherwise that form.
-    pub fn kept(value: &Value) -> Result<String, ParseError> {
+    pub fn stored_text(value: &Value) -> Result<String, ParseError> {
         let quantity = Self::from_value(value)?;
         Ok(match value.as_str().map(str::trim).filter(|text| is_tidy(text)) {
             Some(text) => text.to_owned(),
@@ -416,9 +416,9 @@ mod tests {
             ("0", "0"),
         ];
         for (text, kept) in rows {
-            assert_eq!(Quantity::kept(&text.into()).unwrap(), kept, "{text}");
+            assert_eq!(Quantity::stored_text(&text.into()).unwrap(), kept, "{text}");
         }
-        assert_eq!(Quantity::kept(&serde_json::json!(1.5)).unwrap(), "1500m");
+        assert_eq!(Quantity::stored_text(&serde_json::json!(1.5)).unwrap(), "1500m");
     }
 
     #[test]

@@ -127,7 +127,7 @@ impl Authorizer {
     ) -> bool {
         let Some(reviewer) = self.reviewer() else { return false };
         // Boxed, since few clusters have a webhook, and every request is authorized.
-        let opinion = Box::pin(reviewer.ask(user, what, selection, version)).await;
+        let opinion = Box::pin(reviewer.authorize(user, what, selection, version)).await;
         opinion.is_ok_and(|opinion| opinion.is_allowed)
     }
 

@@ -192,15 +192,15 @@ impl Metrics {
     }
 
     /// Counts a request as under way until the guard is dropped.
-    pub(crate) fn start(&self, write: bool) -> Running {
+    pub(crate) fn start(&self, write: bool) -> GaugeGuard {
         let labels = InFlightLabels { request_kind: if write { "mutating" } else { "readOnly" } };
-        Running::new(self.in_flight.get_or_create_owned(&labels))
+        GaugeGuard::new(self.in_flight.get_or_create_owned(&labels))
     }
 
     /// Counts a watch or stream as under way until the guard is dropped.
-    pub(crate) fn start_long(&self, verb: &'static str, group: &str, resource: &str) -> Running {
+    pub(crate) fn start_long(&self, verb: &'static str, group: &str, resource: &str) -> GaugeGuard {
         let labels = LongLabels { verb, group: group.to_owned(), resource: resource.to_owned() };
-        Running::new(self.long_running.get_or_create_owned(&labels))
+        GaugeGuard::new(self.long_running.get_or_create_owned(&labels))
     }
 
     /// Counts a request that was refused for load.
@@ -230,16 +230,16 @@ impl Metrics {
 }
 
 /// Keeps a gauge one higher while it lives.
-pub(crate) struct Running(Gauge);
+pub(crate) struct GaugeGuard(Gauge);
 
-impl Running {
+impl GaugeGuard {
     fn new(gauge: Gauge) -> Self {
         gauge.inc();
         Self(gauge)
     }
 }
 
-impl Drop for Running {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

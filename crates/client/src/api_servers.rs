@@ -53,7 +53,7 @@ impl ApiServers {
 
     /// Whichever master an uplink leads to. The uplink changes over to another by itself.
     #[must_use]
-    pub fn through(uplink: Uplink) -> Self {
+    pub fn via_uplink(uplink: Uplink) -> Self {
         let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];
         let state =
             State { servers, term: CancellationToken::new(), failures: 0, dialer: Dialer::Uplink(uplink) };
@@ -87,7 +87,7 @@ impl ApiServers {
 
     /// Adds the servers that the cluster lists, as `HOST:PORT`. Those that it no longer lists stay, as long as
     /// there is room: whoever was away for long may find only them. Gives whether the set is another now.
-    pub fn learn<'a>(&self, listed: impl IntoIterator<Item = &'a str>) -> bool {
+    pub fn add_discovered<'a>(&self, listed: impl IntoIterator<Item = &'a str>) -> bool {
         let listed: Vec<Authority> = listed.into_iter().filter_map(|server| server.parse().ok()).collect();
         let mut state = self.0.lock();
         let before = state.servers.len();
@@ -252,11 +252,11 @@ mod tests {
     #[test]
     fn listed_ones_are_added_and_old_ones_kept_while_there_is_room() {
         let servers = ApiServers::new(&["https://a:1"]).unwrap();
-        assert!(servers.learn(["a:1", "b:2", "not an address"]));
-        assert!(!servers.learn(["b:2"]));
+        assert!(servers.add_discovered(["a:1", "b:2", "not an address"]));
+        assert!(!servers.add_discovered(["b:2"]));
         assert_eq!(order(&servers), "ab");
         let many: Vec<String> = (0..SERVERS_MAX - 1).map(|port| format!("n:{port}")).collect();
-        assert!(servers.learn(many.iter().map(String::as_str)));
+        assert!(servers.add_discovered(many.iter().map(String::as_str)));
         let kept = servers.candidates();
         assert_eq!((kept.len(), kept[0].as_str()), (SERVERS_MAX, "a:1"));
         assert!(!kept.contains(&at("b:2")));

@@ -42,13 +42,13 @@ struct Ticket {
 
 /// A request for a page.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Visit<'a> {
+pub(crate) struct TicketedRequest<'a> {
     ticket: &'a str,
     /// What is before the page's own path; empty on a host of its own.
     prefix: &'a str,
 }
 
-impl<'a> Visit<'a> {
+impl<'a> TicketedRequest<'a> {
     pub(crate) fn of(parts: &'a Parts) -> Option<Self> {
         let host = wire::authority(parts).split(':').next().unwrap_or_default();
         if let Some(ticket) = host.strip_suffix(".localhost").filter(|label| vault::is_secret(label)) {
@@ -100,7 +100,7 @@ fn url(parts: &Parts, ticket: &str) -> String {
 /// Passes a request on to the port that its ticket is for.
 pub(crate) async fn answer(api: &dyn ApiServer, vault: &Vault, request: Request<Body>) -> Answer {
     let (mut parts, body) = request.into_parts();
-    let Visit { ticket, prefix } = Visit::of(&parts).ok_or_else(Status::no_such_path)?;
+    let TicketedRequest { ticket, prefix } = TicketedRequest::of(&parts).ok_or_else(Status::no_such_path)?;
     let ended = || Status::failure(410, "Gone", "this address has ended: open the port again in the console");
     let Ticket { grant, proxy } = vault.get(Purpose::Page, ticket).await?.ok_or_else(ended)?;
     let user = match grant {
@@ -163,10 +163,13 @@ mod tests {
     fn everything_at_the_host_of_a_page_is_the_page() {
         let ticket = &vault::new_secret("ann");
         let own = parts(&format!("{ticket}.localhost:1"), "", "/ui/pages/x/");
-        assert_eq!(Visit::of(&own), Some(Visit { ticket, prefix: "" }));
+        assert_eq!(TicketedRequest::of(&own), Some(TicketedRequest { ticket, prefix: "" }));
         let sandboxed = parts("a", "", "/ui/pages/x/y");
-        assert_eq!(Visit::of(&sandboxed), Some(Visit { ticket: "x", prefix: "/ui/pages/x" }));
-        assert_eq!(Visit::of(&parts("api.localhost", "", "/api")), None);
+        assert_eq!(
+            TicketedRequest::of(&sandboxed),
+            Some(TicketedRequest { ticket: "x", prefix: "/ui/pages/x" })
+        );
+        assert_eq!(TicketedRequest::of(&parts("api.localhost", "", "/api")), None);
         assert!(climbs("/a/../b") && climbs("/%2e%2E%2fb") && !climbs("/a..b/..."));
     }
 }

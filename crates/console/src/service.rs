@@ -18,7 +18,7 @@ use crate::files::Files;
 use crate::history::{History, Prometheus};
 use crate::modules::{self, Uploads};
 use crate::oidc::{Oidc, RelyingParty};
-use crate::pages::{self, Visit};
+use crate::pages::{self, TicketedRequest};
 use crate::sessions::Sessions;
 use crate::vault::Vault;
 use crate::wire::{self, Answer, name, read_json};
@@ -70,7 +70,7 @@ impl Service {
         path == "/ui"
             || path.starts_with("/ui/")
             || (path == "/" && wire::header(parts, "sec-fetch-mode") == Some("navigate"))
-            || Visit::of(parts).is_some()
+            || TicketedRequest::of(parts).is_some()
     }
 
     /// A one-time code for `user` that this master alone takes, for the address that is printed at its start.
@@ -90,7 +90,7 @@ impl Service {
         // Compiled here, not in the crate that awaits it.
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            if Visit::of(&parts).is_some() {
+            if TicketedRequest::of(&parts).is_some() {
                 let answer =
                     pages::answer(&*api, &self.sessions.vault, Request::from_parts(parts, body)).await;
                 return answer.unwrap_or_else(|status| wire::failure(&status));

@@ -25,7 +25,7 @@ pub(crate) struct Certificates {
 
 /// A signer whose certificates last their lifetime from now on by the cluster's clock. They begin by the machine's,
 /// which is what TLS checks.
-pub(crate) fn lasting(signer: Signer, clock: coracle_clock::Clock) -> Signer {
+pub(crate) fn with_cluster_clock(signer: Signer, clock: coracle_clock::Clock) -> Signer {
     Arc::new(move |request, signing| {
         let lifetime_s = signing.lifetime_s.saturating_add_unsigned(clock.offset().as_secs());
         signer(request, &Signing { lifetime_s, ..signing.clone() })
@@ -90,7 +90,7 @@ impl Controller for Certificates {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(request) = self.requests.get_key(key) else { return Ok(None) };
-        let is_allowed = match certificates::right(&request) {
+        let is_allowed = match certificates::auto_approval_subresource(&request) {
             Some(right) => self.may(&request, right).await?,
             None => false,
         };

@@ -14,7 +14,7 @@ const DELETABLE: [&str; 2] = ["list", "delete"];
 
 /// A served kind, at its most stable version.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Served {
+pub(crate) struct ServedResource {
     pub(crate) resource: ApiResource,
     pub(crate) namespaced: bool,
     pub(crate) watchable: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Served {
     pub(crate) versions: Vec<String>,
 }
 
-impl Served {
+impl ServedResource {
     /// The kind, as actions name it.
     pub(crate) fn kind(&self) -> Kind {
         kind_of(&self.resource)
@@ -43,7 +43,7 @@ pub(crate) fn kind_of(resource: &ApiResource) -> Kind {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Discovered {
     /// The kinds whose objects can be listed and deleted, by group and kind.
-    pub(crate) served: BTreeMap<(String, String), Served>,
+    pub(crate) served: BTreeMap<(String, String), ServedResource>,
     /// Why the resources of a group version are unknown: its extension server is not available.
     pub(crate) failures: BTreeMap<String, String>,
 }
@@ -57,11 +57,11 @@ impl Discovered {
         let version = resource.version.clone();
         let watchable = verbs.iter().any(|can| can == "watch");
         let key = (resource.group.clone(), resource.kind.clone());
-        let next = Served { resource, namespaced, watchable, versions: Vec::new() };
+        let next = ServedResource { resource, namespaced, watchable, versions: Vec::new() };
         let known = self.served.entry(key).or_insert_with(|| next.clone());
         let stability = |version: &str| Version::parse(version).priority();
         if stability(&known.resource.version) < stability(&version) {
-            *known = Served { versions: std::mem::take(&mut known.versions), ..next };
+            *known = ServedResource { versions: std::mem::take(&mut known.versions), ..next };
         }
         known.versions.push(version);
     }
@@ -102,7 +102,7 @@ impl Discovered {
     }
 
     /// Keeps what was served before in versions that are unknown now.
-    pub(crate) fn keep_unknown(&mut self, before: &HashMap<(String, String), Served>) {
+    pub(crate) fn keep_unknown(&mut self, before: &HashMap<(String, String), ServedResource>) {
         for (key, served) in before {
             if self.failures.contains_key(&served.resource.api_version) {
                 self.served.entry(key.clone()).or_insert_with(|| served.clone());

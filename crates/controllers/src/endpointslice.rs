@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
-use coracle_plan::autonomy::serves_away;
+use coracle_plan::autonomy::is_serving_offline;
 use coracle_plan::controllers::endpointslice::{
     self, ENDPOINTS_MANAGED_BY, MANAGED_BY, MANAGER, SERVICE_NAME, Snapshot,
 };
@@ -103,7 +103,7 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
     old.metadata.labels == new.metadata.labels
         && object::is_deleting(&old.metadata) == object::is_deleting(&new.metadata)
         && object::is_ready(old) == object::is_ready(new)
-        && serves_away(old) == serves_away(new)
+        && is_serving_offline(old) == is_serving_offline(new)
         && object::is_finished(old) == object::is_finished(new)
         && addresses(old) == addresses(new)
         && place(old) == place(new)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
-use coracle_client::informer::Outline;
+use coracle_client::informer::OwnershipMetadata;
 use coracle_client::{Change, Informer};
 use coracle_plan::action::Kind;
 use coracle_plan::controllers::garbagecollector::{self, Absent, Answers, Decision, Graph, Observed};
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::discovery::{self, Served};
+use crate::discovery::{self, ServedResource};
 
 /// Objects that are looked at, at once.
 const WORKERS: usize = 8;
@@ -48,17 +48,17 @@ struct Shared {
     executor: Executor,
     recorder: Recorder,
     queue: Queue<String>,
-    facts: Mutex<Facts>,
+    state: Mutex<CollectorState>,
     rediscover: Notify,
 }
 
 #[derive(Default)]
-struct Facts {
+struct CollectorState {
     graph: Graph,
     /// Owners that are gone; a uid never comes back.
     absent: HashSet<Absent>,
     /// Served kinds by group and kind.
-    served: HashMap<(String, String), Served>,
+    served: HashMap<(String, String), ServedResource>,
 }
 
 /// Runs until shutdown.
@@ -74,7 +74,7 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
         client,
         pods,
         queue: Queue::new(),
-        facts: Mutex::default(),
+        state: Mutex::default(),
         rediscover: Notify::new(),
     });
     let mut tasks = JoinSet::new();
@@ -106,9 +106,9 @@ async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
                 continue;
             }
         };
-        discovered.keep_unknown(&shared.facts.lock().served);
-        let served: HashMap<(String, String), Served> = discovered.served.into_iter().collect();
-        let is_watched = |one: &Served| one.watchable && one.resource.plural != "events";
+        discovered.keep_unknown(&shared.state.lock().served);
+        let served: HashMap<(String, String), ServedResource> = discovered.served.into_iter().collect();
+        let is_watched = |one: &ServedResource| one.watchable && one.resource.plural != "events";
         watches.retain(|key, watch| {
             let stays = served.get(key).is_some_and(is_watched);
             if !stays {
@@ -130,7 +130,7 @@ async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
                 lists.push(wait);
             }
         }
-        shared.facts.lock().served = served;
+        shared.state.lock().served = served;
         if let Some(first) = first.take() {
             join_all(lists).await;
             // Nobody may be listening any more.
@@ -159,10 +159,10 @@ impl Drop for Watches {
 }
 
 /// Feeds the graph with one kind's objects.
-async fn follow(shared: Arc<Shared>, served: Served, listed: oneshot::Sender<()>) {
+async fn follow(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Sender<()>) {
     let kind = Arc::new(served.kind());
     let defines_kinds = matches!(&*kind.plural, "customresourcedefinitions" | "apiservices");
-    let api = Api::<Outline>::all_with(shared.client.clone(), &served.resource);
+    let api = Api::<OwnershipMetadata>::all_with(shared.client.clone(), &served.resource);
     let config = watcher::Config::default().streaming_lists();
     let mut events = std::pin::pin!(watcher(api, config));
     let mut listed = Some(listed);
@@ -218,18 +218,18 @@ async fn follow_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
     shared.pods.synced().await;
     let mut changes = shared.pods.subscribe();
     while let Some(change) = changes.try_next() {
-        shared.take_in(&kind, &change);
+        shared.apply_change(&kind, &change);
     }
     // Nobody may be listening any more.
     let _ = listed.send(());
     while let Some(change) = changes.next().await {
-        shared.take_in(&kind, &change);
+        shared.apply_change(&kind, &change);
     }
 }
 
 async fn work(shared: Arc<Shared>) {
     while let Some(uid) = shared.queue.next().await {
-        if shared.look(&uid).await {
+        if shared.process(&uid).await {
             shared.queue.forget(&uid);
         } else {
             shared.queue.add_failed(uid.clone(), BACKOFF_MAX);
@@ -239,13 +239,13 @@ async fn work(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    fn look_at(&self, uids: Vec<String>) {
+    fn enqueue(&self, uids: Vec<String>) {
         for uid in uids {
             self.queue.add(uid);
         }
     }
 
-    fn take_in(&self, kind: &Arc<Kind>, change: &Change<Pod>) {
+    fn apply_change(&self, kind: &Arc<Kind>, change: &Change<Pod>) {
         let meta = &change.object().metadata;
         match change {
             Change::Added(_) | Change::Updated { .. } => self.observe(kind, meta),
@@ -255,19 +255,19 @@ impl Shared {
 
     /// Takes in an object as it is now.
     fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
-        let Observed { look, misplaced } = self.facts.lock().graph.observe(kind, meta);
+        let Observed { look, misplaced } = self.state.lock().graph.observe(kind, meta);
         for (dependent, owner) in misplaced {
             let message = garbagecollector::invalid_namespace(&dependent, &owner);
             self.recorder.event(&dependent, Type::Warning, "OwnerRefInvalidNamespace", &message);
         }
-        self.look_at(look);
+        self.enqueue(look);
     }
 
     /// Takes in that an object is gone. Its dependents ask for it, unless it is known who it was.
     fn forget(&self, uid: &str, was: Option<(&Kind, &ObjectMeta)>) {
-        let mut facts = self.facts.lock();
-        if let Some((kind, meta)) = was.filter(|_| facts.graph.has_dependents(uid)) {
-            facts.mark_absent(Absent {
+        let mut state = self.state.lock();
+        if let Some((kind, meta)) = was.filter(|_| state.graph.has_dependents(uid)) {
+            state.mark_absent(Absent {
                 api_version: kind.api_version(),
                 kind: kind.kind.to_string(),
                 name: meta.name.clone().unwrap_or_default(),
@@ -275,28 +275,28 @@ impl Shared {
                 namespace: meta.namespace.clone(),
             });
         }
-        let look = facts.graph.forget(uid);
-        drop(facts);
-        self.look_at(look);
+        let look = state.graph.forget(uid);
+        drop(state);
+        self.enqueue(look);
     }
 
     /// Looks at one object; false if it has to be tried again.
-    async fn look(&self, uid: &str) -> bool {
+    async fn process(&self, uid: &str) -> bool {
         let (unknown, namespace) = {
-            let facts = self.facts.lock();
-            let namespace = facts.graph.object(uid).and_then(|object| object.namespace.clone());
-            (facts.graph.unknown_owners(uid, &facts.absent), namespace)
+            let state = self.state.lock();
+            let namespace = state.graph.object(uid).and_then(|object| object.namespace.clone());
+            (state.graph.unknown_owners(uid, &state.absent), namespace)
         };
         let mut present = HashSet::new();
         for owner in unknown {
             match self.ask_for(&owner, namespace.as_deref()).await {
-                Ok(Asked::Absent(absent)) => self.facts.lock().mark_absent(absent),
-                Ok(Asked::Present) => {
+                Ok(OwnerLookup::Absent(absent)) => self.state.lock().mark_absent(absent),
+                Ok(OwnerLookup::Present) => {
                     present.insert(owner.uid);
                 }
                 // No look will ever find it.
-                Ok(Asked::Unreachable) => return true,
-                Ok(Asked::Unserved) => return false,
+                Ok(OwnerLookup::Unreachable) => return true,
+                Ok(OwnerLookup::Unserved) => return false,
                 Err(error) => {
                     tracing::debug!(owner = %owner.name, %error, "owner could not be asked for");
                     return false;
@@ -306,11 +306,11 @@ impl Shared {
         // One that the graph has not seen may go before it does, and the graph would not notice: look again.
         let knows_owners = present.is_empty();
         let Decision { plan, also } = {
-            let facts = self.facts.lock();
-            let answers = Answers { absent: &facts.absent, present: &present };
-            garbagecollector::plan(&facts.graph, uid, answers)
+            let state = self.state.lock();
+            let answers = Answers { absent: &state.absent, present: &present };
+            garbagecollector::plan(&state.graph, uid, answers)
         };
-        self.look_at(also);
+        self.enqueue(also);
         if plan.actions.is_empty() {
             return knows_owners;
         }
@@ -328,31 +328,39 @@ impl Shared {
 
     /// Asks the API server for an owner, in the version that the reference names: an object of another is not
     /// known to be the same.
-    async fn ask_for(&self, owner: &OwnerReference, namespace: Option<&str>) -> Result<Asked, kube::Error> {
+    async fn ask_for(
+        &self,
+        owner: &OwnerReference,
+        namespace: Option<&str>,
+    ) -> Result<OwnerLookup, kube::Error> {
         let (group, version) = owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
         let key = (group.to_owned(), owner.kind.clone());
-        let served = self.facts.lock().served.get(&key).cloned();
+        let served = self.state.lock().served.get(&key).cloned();
         let Some(served) = served.filter(|served| served.versions.iter().any(|one| one == version)) else {
-            return Ok(Asked::Unserved);
+            return Ok(OwnerLookup::Unserved);
         };
         let client = self.client.clone();
         let namespace = namespace.filter(|_| served.namespaced);
         let api: Api<DynamicObject> = match namespace {
             Some(namespace) => Api::namespaced_with(client, namespace, &served.resource),
-            None if served.namespaced => return Ok(Asked::Unreachable),
+            None if served.namespaced => return Ok(OwnerLookup::Unreachable),
             None => Api::all_with(client, &served.resource),
         };
         match api.get_metadata(&owner.name).await {
-            Ok(found) if found.metadata.uid.as_deref() == Some(owner.uid.as_str()) => Ok(Asked::Present),
-            Ok(_) => Ok(Asked::Absent(Absent::of(owner, namespace))),
-            Err(error) if denies(&error, &owner.name) => Ok(Asked::Absent(Absent::of(owner, namespace))),
+            Ok(found) if found.metadata.uid.as_deref() == Some(owner.uid.as_str()) => {
+                Ok(OwnerLookup::Present)
+            }
+            Ok(_) => Ok(OwnerLookup::Absent(Absent::of(owner, namespace))),
+            Err(error) if denies(&error, &owner.name) => {
+                Ok(OwnerLookup::Absent(Absent::of(owner, namespace)))
+            }
             Err(error) => Err(error),
         }
     }
 }
 
 /// What became of the question for an owner.
-enum Asked {
+enum OwnerLookup {
     /// It is there.
     Present,
     /// It is not.
@@ -375,7 +383,7 @@ fn is_gone(failure: &coracle_client::driver::Failure) -> bool {
     matches!(&*failure.source, kube::Error::Api(status) if status.code == 404)
 }
 
-impl Facts {
+impl CollectorState {
     fn mark_absent(&mut self, owner: Absent) {
         if self.absent.len() >= ABSENT_MAX {
             self.absent.clear();

@@ -6,7 +6,7 @@ use coracle_api::selector::LabelSelector;
 use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError, path};
 use coracle_client::{Change, Informer, Informers, ObjectKey, api_message};
 use coracle_plan::action::{Kind, Plan};
-use coracle_plan::controllers::horizontalpodautoscaler::{self, Decision, Past, Snapshot, Workload};
+use coracle_plan::controllers::horizontalpodautoscaler::{self, Decision, ScaleHistory, Snapshot, Workload};
 use coracle_plan::object;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
@@ -29,7 +29,7 @@ pub(crate) struct Autoscaling {
     client: kube::Client,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
-    past: Mutex<HashMap<ObjectKey, Past>>,
+    past: Mutex<HashMap<ObjectKey, ScaleHistory>>,
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Autoscaling> {

@@ -66,7 +66,7 @@ use certificatecopies::WantedCertificates;
 pub use certificates::Signer;
 pub use coracle_plan::controllers::certificates::Signing;
 pub use issuer::AcmeConfig;
-pub use nodelifecycle::LastHeard;
+pub use nodelifecycle::LastHeartbeat;
 pub use selection::{Selection, UnknownController};
 pub use serviceaccounttoken::TokenSigner;
 
@@ -90,7 +90,7 @@ pub struct Config {
     /// The time that they plan by.
     pub clock: Clock,
     /// Where the clock can jump: knows which nodes were running in the time that was skipped.
-    pub last_heard: Option<LastHeard>,
+    pub last_heartbeat: Option<LastHeartbeat>,
 }
 
 impl fmt::Debug for Config {
@@ -156,7 +156,7 @@ impl Service {
 
     /// Shows what the controllers do in `handle`.
     #[must_use]
-    pub fn shown_in(self, handle: Handle) -> Self {
+    pub fn with_handle(self, handle: Handle) -> Self {
         Service { handle, ..self }
     }
 
@@ -177,7 +177,7 @@ impl Service {
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Config { cluster_cidr, node_mask, root_ca_pem, token_signer, acme, clock, .. } = self.config;
-        let signer = self.config.signer.map(|signer| certificates::lasting(signer, clock.clone()));
+        let signer = self.config.signer.map(|signer| certificates::with_cluster_clock(signer, clock.clone()));
         if node_mask < cluster_cidr.prefix_len() || node_mask > 32 {
             return Err(Error::NodeMask { cluster: cluster_cidr, mask: node_mask });
         }
@@ -209,7 +209,12 @@ impl Service {
             group.start(serviceaccounttoken::driver(client, informers, ca_pem, signer));
         }
         group.start(nodeipam::driver(client, informers, range));
-        group.start(nodelifecycle::driver(client, informers, zones, (clock.clone(), self.config.last_heard)));
+        group.start(nodelifecycle::driver(
+            client,
+            informers,
+            zones,
+            (clock.clone(), self.config.last_heartbeat),
+        ));
         group.start(podgc::driver(client, informers, clock));
         group.start(deployment::driver(client, informers));
         group.start(replicaset::driver(client, informers));

@@ -3,7 +3,7 @@
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
-use coracle_plan::controllers::metricsapi::{self, API_SERVICE, READER, Snapshot, can_be_asked};
+use coracle_plan::controllers::metricsapi::{self, API_SERVICE, READER, Snapshot, is_scrapable};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::rbac::v1::ClusterRole;
@@ -26,8 +26,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Met
         .workers(1)
         .watch(&nodes, move |change, queue| {
             let is_news = match change {
-                Change::Added(node) => can_be_asked(node),
-                Change::Updated { old, new } => can_be_asked(new) && !can_be_asked(old),
+                Change::Added(node) => is_scrapable(node),
+                Change::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
                 Change::Deleted(_) => false,
             };
             if is_news {
@@ -56,7 +56,7 @@ impl Controller for MetricsApi {
 
     async fn snapshot(&self, _key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         Ok(Some(Snapshot {
-            has_source: self.nodes.list().iter().any(|node| can_be_asked(node)),
+            has_source: self.nodes.list().iter().any(|node| is_scrapable(node)),
             has_service: !self.services.is_empty(),
             reader: self.roles.get(None, READER),
         }))

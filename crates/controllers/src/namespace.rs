@@ -19,7 +19,7 @@ use kube::api::{DynamicObject, ListParams};
 use kube::core::PartialObjectMeta;
 use parking_lot::Mutex;
 
-use crate::discovery::{self, Served};
+use crate::discovery::{self, ServedResource};
 
 /// The longest pause after failures (as kube-controller-manager): whatever held it up may be back.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Nam
 }
 
 impl Namespaces {
-    async fn list(&self, namespace: &str, served: &Served) -> Result<Vec<ObjectMeta>, kube::Error> {
+    async fn list(&self, namespace: &str, served: &ServedResource) -> Result<Vec<ObjectMeta>, kube::Error> {
         let api = Api::<PartialObjectMeta<DynamicObject>>::namespaced_with(
             self.client.clone(),
             namespace,
@@ -93,14 +93,14 @@ impl Controller for Namespaces {
         let discovered = discovery::deletable(&self.client)
             .await
             .map_err(|error| SnapshotError::read("the kinds that are served", error))?;
-        let namespaced: Vec<Served> =
+        let namespaced: Vec<ServedResource> =
             discovered.served.into_values().filter(|served| served.namespaced).collect();
         let name = key.name.as_str();
         let lists = namespaced.into_iter().map(|served| async move {
             let result = self.list(name, &served).await;
             (served, result)
         });
-        let lists: Vec<(Served, Result<Vec<ObjectMeta>, kube::Error>)> =
+        let lists: Vec<(ServedResource, Result<Vec<ObjectMeta>, kube::Error>)> =
             futures::stream::iter(lists).buffer_unordered(LISTS_IN_FLIGHT).collect().await;
         let mut contents: Vec<(Kind, Vec<ObjectMeta>)> = Vec::new();
         let mut list_failures = Vec::new();

@@ -45,7 +45,7 @@ impl NodeRecord {
 }
 
 /// From the name of a node and when it was last heard of, when it would have been had the clock not jumped.
-pub type LastHeard = Arc<dyn Fn(&str, Timestamp) -> Timestamp + Send + Sync>;
+pub type LastHeartbeat = Arc<dyn Fn(&str, Timestamp) -> Timestamp + Send + Sync>;
 
 type Memory = Arc<Mutex<HashMap<String, NodeRecord>>>;
 /// The zones of the nodes; metrics show them.
@@ -57,7 +57,7 @@ pub(crate) struct NodeLifecycle {
     memory: Memory,
     zones: SharedZones,
     clock: Clock,
-    last_heard: Option<LastHeard>,
+    last_heartbeat: Option<LastHeartbeat>,
     /// The driver's queue, for nodes that a review concerns.
     queue: Arc<OnceLock<Queue<ObjectKey>>>,
 }
@@ -71,7 +71,7 @@ pub(crate) fn driver(
     client: &kube::Client,
     informers: &Informers,
     zones: SharedZones,
-    (clock, last_heard): (Clock, Option<LastHeard>),
+    (clock, last_heartbeat): (Clock, Option<LastHeartbeat>),
 ) -> Driver<NodeLifecycle> {
     let nodes = informers.get::<Node>();
     let leases = informers.get::<Lease>();
@@ -85,7 +85,7 @@ pub(crate) fn driver(
         memory: Arc::clone(&memory),
         zones,
         clock: clock.clone(),
-        last_heard,
+        last_heartbeat,
         queue: Arc::clone(&queue),
     };
     let (by_lease, by_status, known) = (Arc::clone(&memory), memory, nodes.clone());
@@ -224,8 +224,10 @@ impl Controller for NodeLifecycle {
         let is_new = !std::mem::replace(&mut known.is_met, true);
         let (heard_at, tainted_at) = (known.heard_at, known.tainted_at);
         drop(memory);
-        let heard_at =
-            self.last_heard.as_ref().map_or(heard_at, |last_heard| last_heard(&key.name, heard_at));
+        let heard_at = self
+            .last_heartbeat
+            .as_ref()
+            .map_or(heard_at, |last_heartbeat| last_heartbeat(&key.name, heard_at));
         let admission = self.zones.lock().admit(&node, now);
         let pods = self.pods.by_index(BY_NODE, &key.name);
         Ok(Some(Snapshot { node, is_new, is_gone: false, heard_at, tainted_at, admission, pods }))

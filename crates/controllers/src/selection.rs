@@ -146,13 +146,13 @@ mod tests {
             token_signer: Some(Arc::new(|_, _| Ok(String::new()))),
             acme: None,
             clock: Default::default(),
-            last_heard: None,
+            last_heartbeat: None,
         };
         let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
         for name in NAMES.into_iter().filter(|name| ![GARBAGE_COLLECTOR, GATEWAY].contains(name)) {
             let handle = Handle::default();
             let running =
-                service.clone().only(name.parse().unwrap()).shown_in(handle.clone()).run(stop.clone());
+                service.clone().only(name.parse().unwrap()).with_handle(handle.clone()).run(stop.clone());
             assert!(futures::FutureExt::now_or_never(running).is_none());
             let started: Vec<String> = handle.metrics.lock().iter().map(|(name, _)| key(name)).collect();
             assert_eq!(started, [key(name)]);

@@ -129,7 +129,7 @@ async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::
         heartbeat: Duration::from_secs(8),
     };
     let uplink = Uplink::start(config, never.clone());
-    let (servers, follower) = (ApiServers::through(uplink.clone()), uplink.clone());
+    let (servers, follower) = (ApiServers::via_uplink(uplink.clone()), uplink.clone());
     tokio::spawn(async move { follower.follow_directory(|_| {}).await });
     let node = coracle_client::remote_over(&servers, tls.clone(), None, "bench").unwrap();
     let proxy = coracle_client::remote_as(&servers, tls, "system:kube-proxy", "bench").unwrap();

@@ -11,7 +11,7 @@ use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
 use coracle_network::{Egress, Fabric, NodePortStates, TunnelConfig};
-use coracle_pki::tls::Terms;
+use coracle_pki::tls::TlsPolicy;
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
 use coracle_uplink::Uplink;
@@ -120,7 +120,7 @@ impl Agent {
                     shares_host: config.settings.allow_host_network,
                     exposed_host_ports: &config.settings.exposed_host_ports,
                     allow_privileged: config.settings.allow_host_path,
-                    joined: Some(Joined {
+                    joined: Some(JoinedCluster {
                         identity: &config.identity,
                         ca_pem: &config.ca_pem,
                         servers: &config.servers,
@@ -135,7 +135,7 @@ impl Agent {
         // Also where it is empty: the Node may have one from an earlier run.
         let tunnel_address =
             fabric.as_ref().map(|own| own.tunnel_address().map(|at| at.to_string()).unwrap_or_default());
-        let network = fabric.clone().map_or_else(|| Network::behind(&socket), Network::in_process);
+        let network = fabric.clone().map_or_else(|| Network::at_socket(&socket), Network::in_process);
         let gateway = gateway(&config, &clients, network)?;
         let metrics = gateway.handle();
         tasks.spawn("gateway", gateway.run(stop.clone()));
@@ -235,12 +235,12 @@ pub(crate) struct RuntimeConfig<'a> {
     /// Whether containers may be privileged, as those often say which mount directories of the host.
     pub(crate) allow_privileged: bool,
     /// Without it pods do not reach those of other nodes, and there are no images of the cluster's registry.
-    pub(crate) joined: Option<Joined<'a>>,
+    pub(crate) joined: Option<JoinedCluster<'a>>,
 }
 
 /// The cluster that a node belongs to.
 #[derive(Clone, Copy)]
-pub(crate) struct Joined<'a> {
+pub(crate) struct JoinedCluster<'a> {
     pub(crate) identity: &'a NodeIdentity,
     pub(crate) ca_pem: &'a str,
     /// The masters.
@@ -266,8 +266,8 @@ impl RuntimeConfig<'_> {
         tasks: &mut Tasks,
         stop: &CancellationToken,
     ) -> Result<(Fabric, coracle_cri::Services)> {
-        let client = |to: Joined<'_>| tls::client_as(Some(&to.identity.client), to.ca_pem);
-        let tunnel = |to: Joined<'_>| -> Result<TunnelConfig> {
+        let client = |to: JoinedCluster<'_>| tls::client_as(Some(&to.identity.client), to.ca_pem);
+        let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
                 listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
                 uplink: to.uplink.cloned(),
@@ -335,7 +335,7 @@ fn kubelet_config(
         // A device gets a small range of addresses, so that a cluster has room for thousands.
         pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
-        tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &Terms::default())?),
+        tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &TlsPolicy::default())?),
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![coracle_apiserver::name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),

@@ -23,7 +23,7 @@ const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
     let servers = ApiServers::new(urls)?;
     let kept = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
-    servers.learn(kept.lines().filter_map(|url| url.strip_prefix("https://")));
+    servers.add_discovered(kept.lines().filter_map(|url| url.strip_prefix("https://")));
     Ok(servers)
 }
 
@@ -52,7 +52,7 @@ pub async fn follow(
         if ObjectKey::of(&*slice) != ObjectKey::new("default", "kubernetes") {
             continue;
         }
-        if servers.learn(listed(&slice).iter().map(String::as_str))
+        if servers.add_discovered(listed(&slice).iter().map(String::as_str))
             && let Err(error) = keep(&servers, &dir)
         {
             tracing::warn!(error = format!("{error:#}"), "the list of masters is not kept");
@@ -107,7 +107,7 @@ mod tests {
     fn those_of_an_earlier_run_are_found_again() {
         let dir = tempfile::tempdir().unwrap();
         let servers = load(dir.path(), &["https://a:1"]).unwrap();
-        servers.learn(["b:2"]);
+        servers.add_discovered(["b:2"]);
         keep(&servers, dir.path()).unwrap();
         assert_eq!(
             load(dir.path(), &["https://c:3"]).unwrap().urls(),

@@ -335,7 +335,8 @@ impl Cluster {
         let node_ip = IpAddr::V4(self.node_ip(index));
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
         let name = node_name.clone();
-        let identity = renewals.made(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
+        let identity =
+            renewals.issued_by(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
         let config = AgentConfig {
             node_ip,
             listens: true,

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_apiserver::config::{Backend, Frontend, Proof, TokenAuthenticator};
+use coracle_apiserver::config::{AuthenticationMethod, Backend, Frontend, TokenAuthenticator};
 use coracle_console::{ApiServer, Caller, Config, Credential, Files, Oidc, Prometheus, Service};
 use coracle_store::Kv;
 use futures::FutureExt as _;
@@ -125,9 +125,9 @@ impl ApiServer for Api {
         Box::pin(async move {
             let (user, proof) = self.0.identify(parts).await?;
             let credential = match proof {
-                Proof::Token(token) => Credential::Token(token),
-                Proof::Certificate(not_after_s) => Credential::Certificate { not_after_s },
-                Proof::Impersonation => Credential::Impersonation,
+                AuthenticationMethod::Token(token) => Credential::Token(token),
+                AuthenticationMethod::Certificate(not_after_s) => Credential::Certificate { not_after_s },
+                AuthenticationMethod::Impersonation => Credential::Impersonation,
             };
             Ok(Caller { user, credential })
         })

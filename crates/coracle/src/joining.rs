@@ -117,7 +117,7 @@ impl Membership {
     async fn by_key(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
         let nobody = remote_over(&self.servers, tls::client(None, &self.ca_pem)?, None, &agent("renewal"))?;
-        let answer = returning::ask(&nobody, &expired.cert_pem, request).await;
+        let answer = returning::request_certificate(&nobody, &expired.cert_pem, request).await;
         Ok(answer.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
@@ -170,7 +170,7 @@ impl Membership {
 
     /// That of a node which was given one credential, for clients and servers.
     #[must_use]
-    pub fn given(
+    pub fn from_credential(
         dir: &Path,
         node_name: &str,
         servers: ApiServers,

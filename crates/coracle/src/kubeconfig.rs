@@ -9,13 +9,13 @@ use kube::config::{AuthInfo, Cluster};
 use secrecy::ExposeSecret as _;
 
 /// The one that `--kubeconfig` or `KUBECONFIG` gives, which may be a list. An empty one is none.
-pub(crate) fn given(argument: Option<&Path>) -> Option<&Path> {
+pub(crate) fn explicit(argument: Option<&Path>) -> Option<&Path> {
     argument.filter(|path| !path.as_os_str().is_empty())
 }
 
 /// The one that is given, or else that of the data directory.
 pub(crate) fn path(argument: Option<&Path>, data_dir: &Path) -> PathBuf {
-    given(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
+    explicit(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
 }
 
 /// The cluster and the user of a current context, for connections that are not a `kube::Client`'s.

@@ -44,7 +44,7 @@ pub(crate) async fn run_real(
             }
             () = switch.run(ready) => agent.kill().await,
         }
-        if !switch.rest(&clock, &stop).await {
+        if !switch.wait_for_restart(&clock, &stop).await {
             return Ok(());
         }
         agent = (node.start)().await?;
@@ -67,7 +67,7 @@ pub(crate) async fn run_fake(
             ended = running => return Ok(ended?),
             () = switch.run(ready) => {}
         }
-        if !switch.rest(&clock, &stop).await {
+        if !switch.wait_for_restart(&clock, &stop).await {
             return Ok(());
         }
     }

@@ -15,7 +15,7 @@ const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
 
 /// How a worker is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub(crate) enum Reachability {
     /// Only through the connection that it dials.
     Uplink,
     /// That way, and by ports at this address.
@@ -24,7 +24,7 @@ pub(crate) enum Reach {
     Port(IpAddr),
 }
 
-impl Reach {
+impl Reachability {
     /// That of an agent with this `--node-ip`.
     pub(crate) fn of_agent(node_ip: Option<IpAddr>) -> Self {
         node_ip.map_or(Self::Uplink, Self::UplinkAndPort)

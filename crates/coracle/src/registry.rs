@@ -85,7 +85,7 @@ impl coracle_registry::Access for Roles<'_> {
                 "delete" => Verb::Delete,
                 _ => Verb::Update,
             };
-            self.0.may(verb, RESOURCE, namespace, name).await.map_err(|status| status.message)
+            self.0.is_allowed(verb, RESOURCE, namespace, name).await.map_err(|status| status.message)
         }
         .boxed()
     }

@@ -56,14 +56,14 @@ impl Renewals {
     /// # Errors
     /// When a host name is not one.
     pub fn issued(&mut self, pki: &Arc<Pki>, request: CertRequest) -> Result<Arc<Identity>> {
-        self.made(pki, move |pki| Ok(pki.issue(&request)?))
+        self.issued_by(pki, move |pki| Ok(pki.issue(&request)?))
     }
 
     /// An identity that `make` makes of the cluster's keys.
     ///
     /// # Errors
     /// Its errors.
-    pub fn made(
+    pub fn issued_by(
         &mut self,
         pki: &Arc<Pki>,
         make: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
@@ -159,7 +159,7 @@ mod tests {
             sender.send(())?;
             Ok(credential)
         };
-        renewals.made(&pki, issue).unwrap();
+        renewals.issued_by(&pki, issue).unwrap();
         made.recv().await.unwrap();
         let stop = CancellationToken::new();
         let running = tokio::spawn(renewals.run(stop.clone()));

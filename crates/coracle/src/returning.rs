@@ -30,7 +30,7 @@ struct Renewal {
 }
 
 /// Asks a master; the new certificate, PEM.
-pub(crate) async fn ask(
+pub(crate) async fn request_certificate(
     client: &kube::Client,
     cert_pem: &str,
     request: String,

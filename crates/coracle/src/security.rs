@@ -9,7 +9,7 @@ use coracle_apiserver::Config;
 use coracle_apiserver::config::{
     AuditConfig, Authentication, ConfigFile, Encryption, LogConfig, TOKEN_ISSUER,
 };
-use coracle_pki::tls::Terms;
+use coracle_pki::tls::TlsPolicy;
 use coracle_pki::tokens::{Signer, Verifier};
 use coracle_pki::{Keys, Pki};
 
@@ -33,8 +33,8 @@ fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
 
 impl SecurityArgs {
     /// What the API server insists on of TLS.
-    pub(crate) fn tls(&self) -> Terms {
-        Terms {
+    pub(crate) fn tls(&self) -> TlsPolicy {
+        TlsPolicy {
             only_tls13: self.tls_min_version.as_deref() == Some("VersionTLS13"),
             cipher_suites: self.tls_cipher_suites.clone(),
             strict_sni: self.strict_sni,

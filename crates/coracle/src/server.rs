@@ -141,7 +141,8 @@ impl Server {
         let (name, masters) = (&config.name, &config.masters);
         let keys = config.origin().map(Snapshot::keys);
         let mut membership =
-            Membership::settle(&dir, config.ephemeral, name, masters, shares_store, keys, progress).await?;
+            Membership::load_or_create(&dir, config.ephemeral, name, masters, shares_store, keys, progress)
+                .await?;
         let pki = membership.pki.clone();
         let has_peers = membership.peers.is_some();
         let store = match &config.datastore {
@@ -374,12 +375,12 @@ impl Server {
             load_balancer_range: config.load_balancer_range,
             acme,
             clock: clock.clone(),
-            last_heard: tools.map(TestTools::last_heard),
+            last_heartbeat: tools.map(TestTools::last_heartbeat),
             ..controllers_config(self.pki.ca_pem())
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
             .only(overrides.controllers.clone())
-            .shown_in(shown_in);
+            .with_handle(shown_in);
         let work = move |stop| service.clone().run(stop);
         self.elect("kube-controller-manager", controllers, identity, work);
         if !overrides.has_nodes {
@@ -425,7 +426,7 @@ fn manager() -> UserInfo {
 ///
 /// # Errors
 /// That of the work, or of an election that was lost.
-pub async fn lead<F, Fut, E>(mut elector: Elector, stop: CancellationToken, work: F) -> Result<()>
+pub async fn run_as_leader<F, Fut, E>(mut elector: Elector, stop: CancellationToken, work: F) -> Result<()>
 where
     F: FnOnce(CancellationToken) -> Fut,
     Fut: Future<Output = Result<(), E>>,
@@ -452,7 +453,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
         token_signer: None,
         acme: None,
         clock: Default::default(),
-        last_heard: None,
+        last_heartbeat: None,
     }
 }
 
@@ -525,7 +526,7 @@ fn api_config(
     sans.push(config.listen.ip().to_string());
     sans.extend(config.security.tls_sans.iter().cloned());
     let request = CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server };
-    let shown = renewals.made(pki, move |pki| {
+    let shown = renewals.issued_by(pki, move |pki| {
         let mut shown = pki.issue(&request)?;
         // Who joins knows the authority by its fingerprint only: it is shown.
         shown.cert_pem.push_str(pki.ca_pem());
@@ -534,7 +535,7 @@ fn api_config(
     let kubelet_client = CertRequest::client("system:apiserver-kubelet-client", Some("system:masters"));
     let kubelet_client = renewals.issued(pki, kubelet_client)?;
     let front_proxy = CertRequest::client(FrontProxy::NAME, None);
-    let front_proxy = renewals.made(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
+    let front_proxy = renewals.issued_by(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::client_as(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
     let overrides = &config.overrides;

@@ -109,7 +109,7 @@ impl Store {
         }
         let store = Embedded::open(config).await.context("the store cannot be opened")?;
         if let Some(address) = address
-            && let Err(error) = masters::settle(&store, &address, progress).await
+            && let Err(error) = masters::wait_until_voter(&store, &address, progress).await
         {
             store.shutdown().await;
             return Err(error);

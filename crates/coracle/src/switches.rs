@@ -51,7 +51,7 @@ impl Switches {
 
     /// When a node would last have been heard of, had the clock run instead of jumping: one that is on would have
     /// gone on renewing its Lease.
-    pub(crate) fn last_heard(&self, name: &str, heard_at: Timestamp, clock: &Clock) -> Timestamp {
+    pub(crate) fn last_heartbeat(&self, name: &str, heard_at: Timestamp, clock: &Clock) -> Timestamp {
         match self.get(name).map(|switch| *switch.0.borrow()) {
             None => heard_at,
             Some(Power::Off { since }) => since,
@@ -97,7 +97,7 @@ impl Switch {
     }
 
     /// Notes that the node is dead; whether it is to start again before `stop`.
-    pub(crate) async fn rest(&self, clock: &Clock, stop: &CancellationToken) -> bool {
+    pub(crate) async fn wait_for_restart(&self, clock: &Clock, stop: &CancellationToken) -> bool {
         self.0.send_replace(Power::Off { since: clock.now() });
         stop.run_until_cancelled(self.until(|power| !matches!(power, Power::Off { .. }))).await.is_some()
     }

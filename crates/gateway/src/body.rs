@@ -31,12 +31,12 @@ pub(crate) enum BodyError {
 /// A body as it is received. hyper takes a reset of HTTP/2 without an error code for the end; here it is an error, or
 /// what is cut would be passed on as complete.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct IncomingBody {
     pub(crate) incoming: Incoming,
     is_http2: bool,
 }
 
-impl Received {
+impl IncomingBody {
     pub(crate) fn new(incoming: Incoming, version: http::Version) -> Self {
         Self { incoming, is_http2: version == http::Version::HTTP_2 }
     }
@@ -98,7 +98,7 @@ pub(crate) enum RequestBody {
 
 /// A body that a client sends.
 pub(crate) struct ClientBody {
-    received: Received,
+    received: IncomingBody,
     bytes_max: u64,
     upload: Arc<Upload>,
     mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
@@ -108,7 +108,7 @@ pub(crate) struct ClientBody {
 
 impl RequestBody {
     pub(crate) fn of_client(
-        received: Received,
+        received: IncomingBody,
         bytes_max: u64,
         upload: Arc<Upload>,
         on_frame: Box<dyn Fn() + Send + Sync>,

@@ -28,7 +28,7 @@ impl Network {
     }
 
     /// By the node network API at a unix socket. Must be called inside a tokio runtime.
-    pub fn behind(socket: &Path) -> Self {
+    pub fn at_socket(socket: &Path) -> Self {
         Self(Transport::Socket(Channel::Socket(coracle_cri::connect_lazy(socket))))
     }
 

@@ -14,7 +14,7 @@ use crate::oci::{DOCUMENT_BYTES_MAX, Descriptor, Document, ImageIndex, media};
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::{Fetcher, open};
 use crate::pull::{Progress, PullError, Puller, names};
-use crate::push::{Parts, PushError};
+use crate::push::{OciImage, PushError};
 use crate::registry::http::Payload;
 use crate::unpack::{self, UnpackError};
 use crate::{Digest, DiskError, ImageInfo, Reference, Store, disk};
@@ -59,7 +59,7 @@ pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushErro
     add(&mut tar, "oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#).map_err(failed)?;
     for name in images {
         let image = store.resolve(name).ok_or_else(|| PushError::NoImage(name.clone()))?;
-        let parts = Parts::of(store, &image.id)?;
+        let parts = OciImage::of(store, &image.id)?;
         let manifest = (parts.digest, Payload::Bytes(parts.manifest.clone()));
         for (digest, payload) in parts.blobs.iter().chain([&manifest]) {
             if written.insert(*digest) {

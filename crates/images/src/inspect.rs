@@ -13,7 +13,7 @@ const PRODUCERS_MAX: usize = 64;
 /// Facts about a module or component.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Facts {
+pub struct ModuleReport {
     /// `module` or `component`.
     pub kind: &'static str,
     /// The version of WASI that it uses: `0.1` (preview 1), `0.2.x`…; `none` where it uses none.
@@ -28,7 +28,7 @@ pub struct Facts {
     pub tools: Vec<String>,
 }
 
-/// [`Facts`], and of which bytes they are.
+/// [`ModuleReport`], and of which bytes they are.
 #[derive(Debug, Clone, Serialize)]
 pub struct ModuleInfo {
     /// Of the module.
@@ -37,23 +37,23 @@ pub struct ModuleInfo {
     pub bytes: usize,
     /// What it says about itself.
     #[serde(flatten)]
-    pub facts: Facts,
+    pub facts: ModuleReport,
 }
 
 impl ModuleInfo {
     /// Reads a module or component.
     ///
     /// # Errors
-    /// As [`Facts::of`].
+    /// As [`ModuleReport::of`].
     pub fn of(wasm: &[u8]) -> Result<Self, String> {
         if !wasm.starts_with(b"\0asm") {
             return Err("it does not begin as one".to_owned());
         }
-        Ok(Self { facts: Facts::of(wasm)?, digest: Digest::of(wasm), bytes: wasm.len() })
+        Ok(Self { facts: ModuleReport::of(wasm)?, digest: Digest::of(wasm), bytes: wasm.len() })
     }
 }
 
-impl Facts {
+impl ModuleReport {
     /// Reads a module or component.
     ///
     /// # Errors
@@ -155,8 +155,9 @@ mod tests {
 
     #[test]
     fn samples_say_what_they_are() {
-        let of =
-            |name: &str| Facts::of(ALL.iter().find(|sample| sample.name == name).unwrap().module).unwrap();
+        let of = |name: &str| {
+            ModuleReport::of(ALL.iter().find(|sample| sample.name == name).unwrap().module).unwrap()
+        };
         let cli = of("cli");
         assert!(cli.wasi.starts_with("0."), "{cli:?}");
         let hello = of("hello");
@@ -171,8 +172,8 @@ mod tests {
 
     #[test]
     fn what_is_no_module_is_an_error() {
-        assert!(Facts::of(b"hello").is_err());
-        let empty = Facts::of(b"\0asm\x01\0\0\0").unwrap();
+        assert!(ModuleReport::of(b"hello").is_err());
+        let empty = ModuleReport::of(b"\0asm\x01\0\0\0").unwrap();
         assert_eq!((empty.kind, empty.wasi.as_str()), ("module", "none"));
     }
 }

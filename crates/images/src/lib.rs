@@ -8,7 +8,7 @@
 //! - [`Puller`] fetches from registries, pushes to them, and reads archives; [`save`] writes those.
 //!   Which forms of images are known is said in `form`, where registries are in `registry::hosts`,
 //!   whose signatures count in `pull::signatures`.
-//! - [`Facts`] is what a module says about itself.
+//! - [`ModuleReport`] is what a module says about itself.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
 //! - [`samples`] lists the guest programs that every Coracle carries.
@@ -61,7 +61,7 @@ pub use digest::{Digest, Hasher, InvalidDigest};
 pub use disk::DiskError;
 pub use form::{FormError, Purpose};
 pub use index::OpenError;
-pub use inspect::{Facts, ModuleInfo};
+pub use inspect::{ModuleInfo, ModuleReport};
 pub use oci::{
     Descriptor, Document, HistoryStep, ImageConfig, ImageIndex, Manifest, ManifestError, Platform, RootFs,
     RunConfig, media,

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::inspect::Facts;
+use crate::inspect::ModuleReport;
 use crate::oci::{Descriptor, Manifest, media};
 use crate::pull::{Progress, PullError, Puller};
-use crate::registry::hosts::Need;
+use crate::registry::hosts::Capability;
 use crate::registry::http::Payload;
 use crate::store::Record;
 use crate::{Credentials, Digest, DiskError, ReadError, Reference, Store};
@@ -32,7 +32,7 @@ pub enum PushError {
 }
 
 /// An image in the form that registries and archives have.
-pub(crate) struct Parts {
+pub(crate) struct OciImage {
     pub(crate) digest: Digest,
     pub(crate) media_type: String,
     pub(crate) manifest: Bytes,
@@ -49,7 +49,7 @@ impl Payload {
     }
 }
 
-impl Parts {
+impl OciImage {
     /// Of the image with this id.
     pub(crate) fn of(store: &Store, id: &Digest) -> Result<Self, ReadError> {
         match store.record(id) {
@@ -92,7 +92,7 @@ impl ModuleArtifact {
     /// Always the same for the same bytes.
     #[must_use]
     pub fn of(module: Bytes) -> Self {
-        let facts = Facts::of(&module).unwrap_or_default();
+        let facts = ModuleReport::of(&module).unwrap_or_default();
         let digest = Digest::of(&module);
         let is_component = facts.kind == "component";
         let mut config = json!({
@@ -141,7 +141,7 @@ impl Puller {
         progress: &Progress,
     ) -> Result<Digest, PushError> {
         let image = self.store().resolve(source).ok_or_else(|| PushError::NoImage(source.to_owned()))?;
-        self.send(Parts::of(self.store(), &image.id)?, target, credentials, progress).await
+        self.send(OciImage::of(self.store(), &image.id)?, target, credentials, progress).await
     }
 
     /// Pushes a module that is in no store.
@@ -155,12 +155,12 @@ impl Puller {
         credentials: &Credentials,
         progress: &Progress,
     ) -> Result<Digest, PushError> {
-        self.send(Parts::of_module(module), target, credentials, progress).await
+        self.send(OciImage::of_module(module), target, credentials, progress).await
     }
 
     async fn send(
         &self,
-        parts: Parts,
+        parts: OciImage,
         target: &str,
         credentials: &Credentials,
         progress: &Progress,
@@ -170,7 +170,7 @@ impl Puller {
             return Err(PushError::ByDigest(name));
         };
         // Only one server takes what is pushed: the first that may.
-        let mut sessions = self.inner().sessions(&name, credentials, Need::Push)?;
+        let mut sessions = self.inner().sessions(&name, credentials, Capability::Push)?;
         let session = sessions.swap_remove(0);
         progress.expect(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());
         for (digest, payload) in &parts.blobs {
@@ -193,8 +193,8 @@ mod tests {
     #[test]
     fn a_module_is_always_the_same_artifact() {
         let module = Bytes::from_static(b"\0asm\x01\0\0\0");
-        let parts = Parts::of_module(module.clone());
-        assert_eq!(parts.digest, Parts::of_module(module.clone()).digest);
+        let parts = OciImage::of_module(module.clone());
+        assert_eq!(parts.digest, OciImage::of_module(module.clone()).digest);
         let Document::Image(manifest) = Document::parse(&parts.manifest).unwrap() else { panic!() };
         assert_eq!(manifest.config.media_type, media::WASM_CONFIG);
         assert_eq!(manifest.layers[0].digest, Digest::of(&module));

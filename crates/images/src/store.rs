@@ -20,7 +20,7 @@ use crate::index::{self, Entry, Images, OpenError, Stamp};
 use crate::unpack::MODULE_BYTES_MAX;
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
-pub(crate) use content::{Gone, NewImage, Record};
+pub(crate) use content::{CommitError, NewImage, Record};
 pub use content::{Image, Module, Root};
 
 /// Modules under their names. Clones share one store.

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::config::Config;
-use crate::identity::{PodId, full_hostname, hostname, shown_hostname};
+use crate::identity::{PodId, full_hostname, hostname, kernel_hostname};
 use crate::resolver::dns_config;
 use crate::{hosts_file, security};
 
@@ -76,7 +76,7 @@ pub(crate) fn sandbox_config(
             namespace: id.namespace.clone(),
             attempt,
         }),
-        hostname: shown_hostname(config, id, pod),
+        hostname: kernel_hostname(config, id, pod),
         log_directory: id.log_dir(&config.log_dir).to_string_lossy().into_owned(),
         dns_config: Some(dns_config(config, &id.namespace, spec)),
         port_mappings: port_mappings(spec),

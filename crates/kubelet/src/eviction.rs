@@ -57,7 +57,7 @@ impl EvictionManager {
             }
             let policy = &self.config.settings.eviction;
             let (pressures, shortage) =
-                watch.look(policy, &self.levels(image_dir.as_deref()), Timestamp::now());
+                watch.observe(policy, &self.levels(image_dir.as_deref()), Timestamp::now());
             self.announce(pressures);
             if let Some(shortage) = shortage {
                 self.relieve(&shortage).await;

@@ -51,7 +51,7 @@ pub(crate) fn full_hostname(config: &Config, id: &PodId, pod: &Pod) -> Option<St
 }
 
 /// The host name that the containers of a pod see: with its domain, if it has one and wants that.
-pub(crate) fn shown_hostname(config: &Config, id: &PodId, pod: &Pod) -> String {
+pub(crate) fn kernel_hostname(config: &Config, id: &PodId, pod: &Pod) -> String {
     let name = hostname(pod);
     let is_full = pod.spec.as_ref().is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true));
     if is_full { full_hostname(config, id, pod).unwrap_or(name) } else { name }
@@ -68,7 +68,7 @@ mod tests {
             let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
             let pod: Pod = serde_json::from_value(pod).unwrap();
             let config = Config { cluster_domain: "c.local".into(), ..Config::default() };
-            shown_hostname(&config, &PodId::of(&pod).unwrap(), &pod)
+            kernel_hostname(&config, &PodId::of(&pod).unwrap(), &pod)
         };
         let spec = json!({"containers": [], "hostname": "h", "subdomain": "web", "setHostnameAsFQDN": true});
         assert_eq!(shown(spec), "h.web.ns.svc.c.local");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use coracle_plan::kubelet::image_pulls::{Proof, Pulls};
+use coracle_plan::kubelet::image_pulls::{HashedCredential, Pulls};
 use parking_lot::Mutex;
 
 use crate::disk;
@@ -27,7 +27,7 @@ impl ImagePulls {
     }
 
     /// Whether a pod that shows these may use an image that is there.
-    pub(crate) fn admits(&self, id: &str, image: &str, shown: &[Proof]) -> bool {
+    pub(crate) fn admits(&self, id: &str, image: &str, shown: &[HashedCredential]) -> bool {
         self.pulls.lock().admits(id, image, shown)
     }
 

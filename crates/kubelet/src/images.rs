@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_plan::kubelet::image_gc::{Disk, Ledger, Listed, Policy, Removal};
+use coracle_plan::kubelet::image_gc::{Disk, Ledger, ListedImage, Policy, Removal};
 use jiff::Timestamp;
 use tokio::sync::Mutex;
 
@@ -78,9 +78,9 @@ impl ImageGc {
             if names.into_iter().any(|name| in_use.contains(name)) {
                 in_use.insert(image.id.clone());
             }
-            Listed { id: image.id, size: image.size, pinned: image.pinned }
+            ListedImage { id: image.id, size: image.size, pinned: image.pinned }
         });
-        let listed: Vec<Listed> = listed.collect();
+        let listed: Vec<ListedImage> = listed.collect();
         let there: BTreeSet<&str> = listed.iter().map(|image| image.id.as_str()).collect();
         let gone: BTreeSet<String> = known.into_iter().filter(|id| !there.contains(id.as_str())).collect();
         self.config.image_pulls.note(|pulls| pulls.forget(&gone));

@@ -26,7 +26,7 @@ impl NodeInformers {
     }
 
     /// Watches of a kubelet's own, which ask for no more than a node may read.
-    pub(crate) fn own(informers: &Informers, name: &str) -> Self {
+    pub(crate) fn node_scoped(informers: &Informers, name: &str) -> Self {
         Self {
             node: informers.get_filtered(None, Some(&format!("metadata.name={name}"))),
             pods: informers.get_filtered(None, Some(&format!("spec.nodeName={name}"))),

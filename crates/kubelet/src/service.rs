@@ -101,7 +101,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         let Service { mut config, client, reported_ready } = *service;
         let given = config.informers.take();
         let NodeInformers { node, pods, services } =
-            given.unwrap_or_else(|| NodeInformers::own(&informers, &config.node_name));
+            given.unwrap_or_else(|| NodeInformers::node_scoped(&informers, &config.node_name));
         let (kubelet, queue) = Kubelet::new(config, client, services, reported_ready);
         (Box::new(kubelet), queue, node, pods)
     };

@@ -47,7 +47,7 @@ async fn end(pods: &Pods, entries: &[Arc<PodEntry>], grace: Duration) {
         pods.evict(&entry.id.uid, eviction);
     }
     let ended = async {
-        while entries.iter().any(|entry| is_running(entry) || !entry.is_at_rest()) {
+        while entries.iter().any(|entry| is_running(entry) || !entry.is_idle()) {
             tokio::time::sleep(PERIOD).await;
         }
     };

@@ -53,18 +53,18 @@ impl SyncLoop {
         };
         // Every pod has its entry before the first list may call a sandbox nobody's.
         for pod in pods.list() {
-            self.take_in(&Change::Added(pod), &mut start);
+            self.handle_change(&Change::Added(pod), &mut start);
         }
         for pod in early {
             let meta = &pod.metadata;
             let known = pods.get(meta.namespace.as_deref(), meta.name.as_deref().unwrap_or_default());
             if known.is_none_or(|known| known.metadata.uid != meta.uid) {
-                self.take_in(&Change::Deleted(pod), &mut start);
+                self.handle_change(&Change::Deleted(pod), &mut start);
             }
         }
         let feed = async {
             while let Some(change) = changes.next().await {
-                self.take_in(&change, &mut start);
+                self.handle_change(&change, &mut start);
             }
         };
         let follow = async {
@@ -85,7 +85,7 @@ impl SyncLoop {
     }
 
     /// Hands a change of the API server's pods to whom it concerns.
-    fn take_in(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
+    fn handle_change(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
         if !self.mirrors.changed(change) {
             self.pods.changed(change, start);
         }

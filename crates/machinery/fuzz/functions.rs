@@ -287,7 +287,7 @@ fn without_managers(object: &Value) -> Value {
 /// Checks that every field that has an owner is there.
 fn describes(object: &Value, kind: &Kind) {
     let mut object = object.clone();
-    managed::unfold(&mut object);
+    managed::parse_fields_v1(&mut object);
     let entries = object.pointer("/metadata/managedFields").and_then(Value::as_array);
     for entry in entries.into_iter().flatten() {
         assert!(

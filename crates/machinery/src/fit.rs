@@ -132,7 +132,7 @@ impl Walk {
             (Type::IntOrString, Value::String(_)) => return Ok(()),
             (Type::IntOrString, Value::Number(n)) if is_int32(n) => return Ok(()),
             (Type::Quantity, Value::String(_) | Value::Number(_)) => {
-                *value = Value::String(Quantity::kept(value).map_err(|error| error.to_string())?);
+                *value = Value::String(Quantity::stored_text(value).map_err(|error| error.to_string())?);
                 return Ok(());
             }
             _ => {}

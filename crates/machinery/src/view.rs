@@ -59,7 +59,7 @@ pub(crate) fn has(value: &Value, path: &str) -> bool {
 
 /// Those of `names` that an object has, in their order. Most have few fields, so that it takes less to find
 /// these among the names than the names among them.
-pub(crate) fn given<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a str> {
+pub(crate) fn present_fields<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a str> {
     let fields = object.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let mut given: Vec<&str> =
         fields.filter_map(|(field, _)| names.iter().copied().find(|name| name == field)).collect();
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(int(&value, "a.b"), None);
         assert_eq!((list(&value, "a.b").len(), text(&value, "a.c"), flag(&value, "a.d")), (1, "x", true));
         assert!(!has(&value, "a.e") && !has(&value, "a.x.y"));
-        assert_eq!(given(at(&value, "a"), &["x", "d", "e", "b"]), ["d", "b"]);
+        assert_eq!(present_fields(at(&value, "a"), &["x", "d", "e", "b"]), ["d", "b"]);
         object_mut(&mut value, "a.e.f").unwrap().insert("g".into(), json!(1));
         assert_eq!(int(&value, "a.e.f.g"), Some(1));
         assert!(object_mut(&mut value, "a.c.d").is_none());

@@ -36,13 +36,13 @@ use crate::dns::Upstream;
 use crate::egress::Egress;
 use crate::error::Error;
 use crate::load::{LoadWatch, Loads};
-use crate::pipe::{self, End};
+use crate::pipe::{self, PipeEnd};
 use crate::pod::{AttachSpec, Pod};
 use crate::ports::EPHEMERAL;
 use crate::routes::{LocalNode, Routes};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{TunnelConfig, Tunnels};
-use admission::Speaker;
+use admission::Originator;
 pub use datagram_socket::DatagramSocket;
 pub use node_ports::NodePortStates;
 use node_ports::NodePorts;
@@ -272,7 +272,7 @@ impl Fabric {
     pub async fn dial(&self, address: IpAddr, port: u16) -> Result<Stream, Error> {
         let to = SocketAddr::new(address.to_canonical(), port);
         let from = self.node_source();
-        let (io, load) = self.open(Speaker::Node, from, to).await?;
+        let (io, load) = self.open(Originator::Node, from, to).await?;
         Ok(Stream::new(io, from, to, None).with_load(load))
     }
 
@@ -285,7 +285,7 @@ impl Fabric {
     pub async fn dial_for(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
         let (from, to) =
             (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-        let (io, load) = self.open(Speaker::Elsewhere(client), from, to).await?;
+        let (io, load) = self.open(Originator::Elsewhere(client), from, to).await?;
         let stream = Stream::new(io, from, to, None).with_load(load);
         stream.adopted().map_err(|error| Error::Unreachable { to, why: error.to_string() })
     }
@@ -381,7 +381,12 @@ impl Fabric {
     }
 
     /// Hands a connection to whoever listens at an address of an attached pod.
-    pub(crate) async fn deliver(&self, pod: &Pod, to: SocketAddr, from: SocketAddr) -> Result<End, Error> {
+    pub(crate) async fn deliver(
+        &self,
+        pod: &Pod,
+        to: SocketAddr,
+        from: SocketAddr,
+    ) -> Result<PipeEnd, Error> {
         let place = self.reserve(pod, to).await?;
         let (near, far) = pipe::pair();
         drop(place.send(Box::new(Stream::new(Io::Pipe(far), to, from, None))));

@@ -29,7 +29,7 @@
 //! | other nodes | `tunnel` |
 //! | names as messages | `dns` |
 //! | what a sync says | `routes`, `policies`, `service`, `names` |
-//! | pods | `pod`, `conversations`, `resolver`, `address`, `egress` |
+//! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
 //! | bytes | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
 //!
 //! Datagrams ([`DatagramSocket`]) reach pods, Services and, where egress is allowed, the world. Node ports of
@@ -37,7 +37,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
-mod conversations;
+mod conntrack;
 mod datagram;
 mod dns;
 mod egress;

@@ -48,10 +48,10 @@ pub(crate) struct Counter {
 
 /// A connection, which counts until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Arc<Counter>);
+pub(crate) struct ConnectionGuard(Arc<Counter>);
 
 /// A place among the connections that wait for an endpoint of one Service.
-pub(crate) struct Held<'a>(&'a AtomicU32);
+pub(crate) struct WaiterGuard<'a>(&'a AtomicU32);
 
 /// Follows the load of a node's Services.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Loads {
 }
 
 impl Counter {
-    pub(crate) fn count(self: &Arc<Self>) -> Counted {
+    pub(crate) fn count(self: &Arc<Self>) -> ConnectionGuard {
         let connections = self.connections.fetch_add(1, SeqCst).saturating_add(1);
         self.peak.fetch_max(connections, SeqCst);
         let is_news = !self.is_active.load(SeqCst) || connections > self.threshold.load(SeqCst);
@@ -109,7 +109,7 @@ impl Counter {
             }
             loads.urgent.notify_one();
         }
-        Counted(Arc::clone(self))
+        ConnectionGuard(Arc::clone(self))
     }
 
     /// The peak of the last full window and since then. `None` takes the counter off the list.
@@ -132,21 +132,21 @@ impl Counter {
     }
 }
 
-impl Counted {
+impl ConnectionGuard {
     /// `None` where `held_max` connections of the Service wait already.
-    pub(crate) fn hold(&self, held_max: u32) -> Option<Held<'_>> {
-        let held = Held(&self.0.held);
+    pub(crate) fn hold(&self, held_max: u32) -> Option<WaiterGuard<'_>> {
+        let held = WaiterGuard(&self.0.held);
         (held.0.fetch_add(1, SeqCst) < held_max).then_some(held)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, SeqCst);
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, SeqCst);
     }

@@ -18,15 +18,15 @@ pub(crate) const PIPE_BYTES_MAX: usize = 64 * 1024;
 const KEPT_BYTES_MAX: usize = 4 * 1024;
 
 /// Makes a connected pair.
-pub(crate) fn pair() -> (End, End) {
+pub(crate) fn pair() -> (PipeEnd, PipeEnd) {
     let pipe = Arc::new(Pipe::default());
-    let far = End { pipe: Arc::clone(&pipe), side: Side::B };
-    (End { pipe, side: Side::A }, far)
+    let far = PipeEnd { pipe: Arc::clone(&pipe), side: Side::B };
+    (PipeEnd { pipe, side: Side::A }, far)
 }
 
 /// One end of a connection.
 #[derive(Debug)]
-pub(crate) struct End {
+pub(crate) struct PipeEnd {
     pipe: Arc<Pipe>,
     side: Side,
 }
@@ -61,7 +61,7 @@ enum Ended {
     Reset,
 }
 
-impl End {
+impl PipeEnd {
     /// Reads what is there; at the end of the stream, nothing.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() == 0 {
@@ -159,7 +159,7 @@ impl End {
     }
 }
 
-impl Drop for End {
+impl Drop for PipeEnd {
     fn drop(&mut self) {
         let mut direction = self.incoming().lock();
         direction.reader_gone = true;
@@ -210,14 +210,14 @@ mod tests {
     use super::*;
     use std::future::poll_fn;
 
-    async fn read(end: &mut End, size: usize) -> io::Result<Vec<u8>> {
+    async fn read(end: &mut PipeEnd, size: usize) -> io::Result<Vec<u8>> {
         let mut space = vec![0; size];
         let mut buf = ReadBuf::new(&mut space);
         poll_fn(|cx| end.poll_read(cx, &mut buf)).await?;
         Ok(buf.filled().to_vec())
     }
 
-    async fn write(end: &mut End, data: &[u8]) -> io::Result<usize> {
+    async fn write(end: &mut PipeEnd, data: &[u8]) -> io::Result<usize> {
         poll_fn(|cx| end.poll_write(cx, &[IoSlice::new(data)])).await
     }
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::DropGuard;
 
-use crate::conversations::Conversations;
+use crate::conntrack::ConntrackTable;
 use crate::datagram::Datagram;
 use crate::ports::Ports;
 use crate::resolver::Resolver;
@@ -75,7 +75,7 @@ pub(crate) struct Pod {
     /// Those for datagrams, which are others.
     pub(crate) datagram_ports: Arc<Ports<Datagram>>,
     /// Empty where no policy concerns the pod.
-    pub(crate) conversations: Conversations,
+    pub(crate) conntrack: ConntrackTable,
     /// Places for what the pod has the name server ask others, and for its connections to it.
     pub(crate) questions: Arc<Semaphore>,
     /// Keep its host ports open.
@@ -85,9 +85,9 @@ pub(crate) struct Pod {
 impl Pod {
     pub(crate) fn new(spec: AttachSpec, ip: IpAddr) -> Self {
         let (ports, datagram_ports) = (Ports::new(), Ports::new());
-        let conversations = Conversations::default();
+        let conntrack = ConntrackTable::default();
         let questions = Arc::new(Semaphore::new(QUESTIONS_MAX));
-        Self { spec, ip, ports, datagram_ports, conversations, questions, host_ports: Mutex::default() }
+        Self { spec, ip, ports, datagram_ports, conntrack, questions, host_ports: Mutex::default() }
     }
 
     /// Whether somebody in the pod has a socket at an address: for datagrams, or for connections.

@@ -112,8 +112,8 @@ impl PodNet {
 
     /// Waits until NetworkPolicies are known for the pod, a few seconds at most. What sends datagrams waits first:
     /// those of a new pod are lost before.
-    pub async fn settle(&self) {
-        self.fabric.settle(&self.pod).await;
+    pub async fn wait_for_policies(&self) {
+        self.fabric.wait_for_policies(&self.pod).await;
     }
 
     /// Listens at `address`, or where it is `None` at every address of the pod's family,

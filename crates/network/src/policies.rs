@@ -95,19 +95,19 @@ impl Policies {
     }
 
     /// Whether traffic of the pod may have to be refused.
-    pub(crate) fn concern(&self, pod: &AttachSpec) -> bool {
+    pub(crate) fn may_restrict(&self, pod: &AttachSpec) -> bool {
         let is_held = |held: &PodPolicy| held.ingress.is_some() || held.egress.is_some();
         self.neighbours(pod).is_some_and(|pods| known(pods, pod).is_none_or(is_held))
     }
 
     /// Judges traffic of a pod of this node.
-    pub(crate) fn judge(&self, pod: &AttachSpec, flow: &Flow) -> Verdict {
+    pub(crate) fn evaluate(&self, pod: &AttachSpec, flow: &Flow) -> Verdict {
         self.verdict(pod, flow.direction, |rule| rule.allows(flow))
     }
 
     /// Judges whether a pod may ask for names outside of the cluster, and so tell somebody something: if it may
     /// reach the cluster's name server. Where users run their own, if it may reach anybody where names are asked for.
-    pub(crate) fn judge_names(&self, pod: &AttachSpec, server: Option<IpAddr>) -> Verdict {
+    pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec, server: Option<IpAddr>) -> Verdict {
         self.verdict(pod, Direction::Egress, |rule| {
             let is_for_names = rule.is_for(Protocol::Udp, DNS_PORT) || rule.is_for(Protocol::Tcp, DNS_PORT);
             is_for_names && server.is_none_or(|server| rule.peers.contain(&server))
@@ -247,7 +247,7 @@ mod tests {
         ];
         for (pod, peer, protocol, port, want) in rows {
             let flow = Flow { direction: Direction::Ingress, peer: peer.parse().unwrap(), protocol, port };
-            assert_eq!(policies.judge(pod, &flow), want, "{} {peer} {protocol:?} {port}", pod.pod_name);
+            assert_eq!(policies.evaluate(pod, &flow), want, "{} {peer} {protocol:?} {port}", pod.pod_name);
         }
         let out = Flow {
             direction: Direction::Egress,
@@ -255,8 +255,8 @@ mod tests {
             protocol: Protocol::Tcp,
             port: 1,
         };
-        assert_eq!(policies.judge(&web, &out), Verdict::Allowed);
-        assert_eq!(Policies::default().judge(&new, &out), Verdict::Allowed);
+        assert_eq!(policies.evaluate(&web, &out), Verdict::Allowed);
+        assert_eq!(Policies::default().evaluate(&new, &out), Verdict::Allowed);
     }
 
     #[test]
@@ -276,8 +276,8 @@ mod tests {
             let mut request = request();
             request.pods[0].egress = Some(wire::Isolation { rules });
             let policies = Policies::build(&request).unwrap();
-            assert_eq!(policies.judge_names(&pod("default", "web"), server), want);
-            assert_eq!(policies.judge_names(&pod("default", "free"), server), Verdict::Allowed);
+            assert_eq!(policies.evaluate_external_dns(&pod("default", "web"), server), want);
+            assert_eq!(policies.evaluate_external_dns(&pod("default", "free"), server), Verdict::Allowed);
         }
     }
 
@@ -293,7 +293,7 @@ mod tests {
             protocol: Protocol::Tcp,
             port: 80,
         };
-        assert_eq!(policies.judge(&pod("default", "web"), &flow), Verdict::Refused);
+        assert_eq!(policies.evaluate(&pod("default", "web"), &flow), Verdict::Refused);
     }
 
     #[test]

@@ -126,8 +126,8 @@ impl Routes {
     }
 
     /// Judges whether a pod may ask for names outside of the cluster.
-    pub(crate) fn judge_names(&self, pod: &AttachSpec) -> Verdict {
-        self.policies.judge_names(pod, self.names.server_address())
+    pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec) -> Verdict {
+        self.policies.evaluate_external_dns(pod, self.names.server_address())
     }
 
     /// The Service port at a cluster address.

@@ -141,7 +141,7 @@ impl PortRoute {
     }
 
     /// Whether `client` may go on talking to an endpoint that was picked before.
-    pub(crate) fn still_leads_to(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
+    pub(crate) fn is_endpoint_usable(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
         self.admits(client) && self.endpoints.load().of(origin).contains(&endpoint)
     }
 

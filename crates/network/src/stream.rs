@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::load::Counted;
-use crate::pipe::End;
+use crate::load::ConnectionGuard;
+use crate::pipe::PipeEnd;
 use crate::ports::PortLease;
 use crate::traffic::Traffic;
 
@@ -30,13 +30,13 @@ pub struct Stream {
     /// Its turn among the connections that came from the host network.
     _turn: Option<OwnedSemaphorePermit>,
     /// Its share in the load of a Service that scales to zero.
-    _load: Option<Counted>,
+    _load: Option<ConnectionGuard>,
 }
 
 /// What carries the bytes.
 #[derive(Debug)]
 pub(crate) enum Io {
-    Pipe(End),
+    Pipe(PipeEnd),
     Host(TcpStream),
 }
 
@@ -63,7 +63,7 @@ impl Stream {
     }
 
     /// Counts as load for as long as the stream lives.
-    pub(crate) fn with_load(mut self, load: Option<Counted>) -> Self {
+    pub(crate) fn with_load(mut self, load: Option<ConnectionGuard>) -> Self {
         self._load = load;
         self
     }

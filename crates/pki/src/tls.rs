@@ -82,12 +82,12 @@ pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
 /// # Errors
 /// When the PEM texts hold no certificate or key, or rustls refuses them.
 pub fn server(credential: &Credential, client_ca_pem: Option<&str>) -> Result<ServerConfig, Error> {
-    server_as(&Identity::new(credential)?, client_ca_pem, &Terms::default())
+    server_as(&Identity::new(credential)?, client_ca_pem, &TlsPolicy::default())
 }
 
 /// What a server insists on.
 #[derive(Debug, Clone, Default)]
-pub struct Terms {
+pub struct TlsPolicy {
     /// Whether TLS 1.2 is refused.
     pub only_tls13: bool,
     /// Cipher suites by their IANA names; empty for all that rustls has.
@@ -119,7 +119,7 @@ impl ResolvesServerCert for Strict {
 pub fn server_as(
     identity: &Arc<Identity>,
     client_ca_pem: Option<&str>,
-    terms: &Terms,
+    terms: &TlsPolicy,
 ) -> Result<ServerConfig, Error> {
     let provider = match &terms.cipher_suites[..] {
         [] => Arc::new(server_provider()),
@@ -532,7 +532,7 @@ mod tests {
         let pki = Pki::load_or_create(None).unwrap();
         let identity = Identity::new(&server_credential(&pki)).unwrap();
         let shakes = async |name: &'static str, strict_sni: bool| {
-            let terms = Terms { strict_sni, ..Terms::default() };
+            let terms = TlsPolicy { strict_sni, ..TlsPolicy::default() };
             let server = server_as(&identity, None, &terms).unwrap();
             let (a, b) = tokio::io::duplex(64 * 1024);
             let accept = TlsAcceptor::from(Arc::new(server)).accept(a);

@@ -105,7 +105,7 @@ pub enum Write {
         /// The whole object.
         object: Value,
         /// Events that tell of it.
-        narration: Option<Box<Narration>>,
+        outcome_events: Option<Box<OutcomeEvents>>,
     },
     /// Replace an object by `object`, whose metadata holds the resourceVersion it was decided on.
     Update {
@@ -138,7 +138,7 @@ pub enum Write {
         /// Seconds of grace instead of the object's own.
         grace_s: Option<u32>,
         /// Events that tell of it.
-        narration: Option<Box<Narration>>,
+        outcome_events: Option<Box<OutcomeEvents>>,
     },
     /// Ask for a pod to go, as far as disruption budgets allow.
     Evict {
@@ -198,7 +198,7 @@ pub struct Target {
 
 impl Target {
     /// The address of a typed object.
-    pub fn of<K: Typed>(object: &K) -> Self {
+    pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         Target {
             kind: Kind::of::<K>(),
@@ -269,7 +269,7 @@ pub enum Propagation {
 /// Events told once a write has worked or failed; the object's name, or the error, is appended
 /// to the text (a created object may only then have a name).
 #[derive(Clone, Debug, PartialEq)]
-pub struct Narration {
+pub struct OutcomeEvents {
     /// About what.
     pub regarding: ObjectReference,
     /// Reason and beginning of the message on success.
@@ -279,52 +279,52 @@ pub struct Narration {
 }
 
 /// A typed Kubernetes object with the usual metadata.
-pub trait Typed: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta> + Serialize {}
+pub trait TypedObject: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta> + Serialize {}
 
-impl<K> Typed for K where K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta> + Serialize {}
+impl<K> TypedObject for K where K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta> + Serialize {}
 
 impl Write {
     /// Makes a typed object.
-    pub fn create<K: Typed>(object: &K) -> Self {
+    pub fn create<K: TypedObject>(object: &K) -> Self {
         Write::Create {
             kind: Kind::of::<K>(),
             namespace: object.metadata().namespace.clone(),
             object: value(object),
-            narration: None,
+            outcome_events: None,
         }
     }
 
     /// Replaces a typed object, at the resourceVersion it holds.
-    pub fn update<K: Typed>(object: &K) -> Self {
+    pub fn update<K: TypedObject>(object: &K) -> Self {
         Write::update_part(object, WrittenPart::Main)
     }
 
     /// Replaces a typed object's status, at the resourceVersion it holds.
-    pub fn update_status<K: Typed>(object: &K) -> Self {
+    pub fn update_status<K: TypedObject>(object: &K) -> Self {
         Write::update_part(object, WrittenPart::Status)
     }
 
     /// Replaces a part of a typed object, at the resourceVersion it holds.
-    pub fn update_part<K: Typed>(object: &K, part: WrittenPart) -> Self {
+    pub fn update_part<K: TypedObject>(object: &K, part: WrittenPart) -> Self {
         Write::Update { target: Target::of(object), part, object: value(object) }
     }
 
     /// Merges `patch` into a typed object (not its status), whatever version it has.
-    pub fn merge<K: Typed>(object: &K, patch: Value) -> Self {
+    pub fn merge<K: TypedObject>(object: &K, patch: Value) -> Self {
         Write::Patch { target: Target::of(object), part: WrittenPart::Main, patch: Patch::Merge(patch) }
     }
 
     /// States one field of an object of the cluster by server-side apply.
-    pub fn apply<K: Typed>(object: &K, manager: &'static str, field: &str, stated: Value) -> Self {
+    pub fn apply<K: TypedObject>(object: &K, manager: &'static str, field: &str, stated: Value) -> Self {
         Write::apply_part(object, WrittenPart::Main, manager, field, stated)
     }
 
     /// States the status of an object of the cluster by server-side apply.
-    pub fn apply_status<K: Typed>(object: &K, manager: &'static str, status: Value) -> Self {
+    pub fn apply_status<K: TypedObject>(object: &K, manager: &'static str, status: Value) -> Self {
         Write::apply_part(object, WrittenPart::Status, manager, "status", status)
     }
 
-    fn apply_part<K: Typed>(
+    fn apply_part<K: TypedObject>(
         object: &K,
         part: WrittenPart,
         manager: &'static str,
@@ -342,22 +342,22 @@ impl Write {
     }
 
     /// Deletes a typed object if its uid is still the same; dependents go in the background.
-    pub fn delete<K: Typed>(object: &K) -> Self {
+    pub fn delete<K: TypedObject>(object: &K) -> Self {
         Write::Delete {
             target: Target::of(object),
             uid: object.metadata().uid.clone(),
             resource_version: None,
             propagation: Some(Propagation::Background),
             grace_s: None,
-            narration: None,
+            outcome_events: None,
         }
     }
 
     /// The same creation or deletion, told by events.
     #[must_use]
-    pub fn narrated(mut self, story: Narration) -> Self {
-        if let Write::Create { narration, .. } | Write::Delete { narration, .. } = &mut self {
-            *narration = Some(Box::new(story));
+    pub fn with_events(mut self, events: OutcomeEvents) -> Self {
+        if let Write::Create { outcome_events, .. } | Write::Delete { outcome_events, .. } = &mut self {
+            *outcome_events = Some(Box::new(events));
         }
         self
     }

@@ -36,7 +36,7 @@ pub fn is_pod_away(pod: &Pod) -> bool {
 
 /// Whether a pod is away and its containers were ready when it was last heard of: it probably serves its own node.
 #[must_use]
-pub fn serves_away(pod: &Pod) -> bool {
+pub fn is_serving_offline(pod: &Pod) -> bool {
     is_pod_away(pod) && object::pod_condition(pod, "ContainersReady").is_some_and(|one| one.status == "True")
 }
 

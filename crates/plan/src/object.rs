@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::{Value, json};
 
-use crate::action::{Plan, Typed, Write};
+use crate::action::{Plan, TypedObject, Write};
 use crate::reason::Reason;
 
 /// Labels as objects hold them.
@@ -32,7 +32,7 @@ pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
 }
 
 /// The reference by which `owner` manages an object.
-pub fn controller_reference<K: Typed>(owner: &K) -> OwnerReference {
+pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
     let meta = owner.metadata();
     OwnerReference {
         api_version: K::API_VERSION.to_owned(),
@@ -45,7 +45,7 @@ pub fn controller_reference<K: Typed>(owner: &K) -> OwnerReference {
 }
 
 /// The reference by which events speak of an object.
-pub fn reference<K: Typed>(object: &K) -> ObjectReference {
+pub fn reference<K: TypedObject>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {
         api_version: Some(K::API_VERSION.to_owned()),
@@ -130,7 +130,7 @@ pub enum Claim {
 
 /// Decides whether `owner` keeps, adopts or releases `object`. Neither adopts nor releases while
 /// one of them is being deleted.
-pub fn claim<O: Typed, K: Typed>(owner: &O, selector: &LabelSelector, object: &K) -> Claim {
+pub fn claim<O: TypedObject, K: TypedObject>(owner: &O, selector: &LabelSelector, object: &K) -> Claim {
     let (own, meta) = (owner.metadata(), object.metadata());
     let matches = selects(selector, meta.labels.as_ref());
     let going = is_deleting(own) || is_deleting(meta);
@@ -151,7 +151,7 @@ pub fn claim<O: Typed, K: Typed>(owner: &O, selector: &LabelSelector, object: &K
 }
 
 /// The write by which an owner lets an object go, and takes the finalizers with it by which it holds it.
-fn release<K: Typed>(own: &ObjectMeta, object: &K, holds: &[&str]) -> Write {
+fn release<K: TypedObject>(own: &ObjectMeta, object: &K, holds: &[&str]) -> Write {
     let mut metadata = json!({
         "uid": object.metadata().uid,
         "ownerReferences": [{ "$patch": "delete", "uid": own.uid }],
@@ -164,7 +164,7 @@ fn release<K: Typed>(own: &ObjectMeta, object: &K, holds: &[&str]) -> Write {
 
 /// The pods that are (or by this plan become) the owner's. Of those that are nobody's it takes
 /// only what it `may_adopt`. It `holds` its pods by these finalizers.
-pub(crate) fn claim_pods<'a, O: Typed>(
+pub(crate) fn claim_pods<'a, O: TypedObject>(
     owner: &O,
     selector: &LabelSelector,
     pods: impl IntoIterator<Item = &'a Arc<Pod>>,
@@ -192,7 +192,7 @@ pub(crate) fn claim_pods<'a, O: Typed>(
     claimed
 }
 
-fn strategic<K: Typed>(object: &K, patch: Value) -> Write {
+fn strategic<K: TypedObject>(object: &K, patch: Value) -> Write {
     use crate::action::{Patch, Target, WrittenPart};
     Write::Patch { target: Target::of(object), part: WrittenPart::Main, patch: Patch::Strategic(patch) }
 }

@@ -28,7 +28,7 @@ impl Refusal {
         Self::new(StatusCode::NOT_FOUND, word, format!("{what} is not known to this registry"))
     }
 
-    pub(crate) fn bad(word: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(word: &'static str, message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, word, message)
     }
 

@@ -106,7 +106,7 @@ impl Blobs {
                 // What came is kept: the client may go on from there.
                 Ok(Some(Err(_))) | Err(_) => {
                     file.flush().await.map_err(failed)?;
-                    return Err(Refusal::bad("BLOB_UPLOAD_INVALID", "the upload broke off"));
+                    return Err(Refusal::bad_request("BLOB_UPLOAD_INVALID", "the upload broke off"));
                 }
             };
             let more = bytes.len() as u64;
@@ -137,7 +137,10 @@ impl Blobs {
             let (found, size) = hash(&upload).map_err(failed)?;
             if found != wanted {
                 let _ = fs::remove_file(&upload);
-                return Err(Refusal::bad("DIGEST_INVALID", format!("the blob is {found}, not {wanted}")));
+                return Err(Refusal::bad_request(
+                    "DIGEST_INVALID",
+                    format!("the blob is {found}, not {wanted}"),
+                ));
             }
             if durable {
                 File::open(&upload).and_then(|file| file.sync_all()).map_err(failed)?;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use coracle_images::{Digest, Document};
 
-use crate::names::{All, Stored, link_key, manifest_key};
+use crate::names::{Inventory, Stored, link_key, manifest_key};
 
 /// Seconds for which a manifest without a tag stays: pods may still ask for it by digest.
 pub(crate) const UNTAGGED_S: i64 = 7 * 24 * 3600;
@@ -24,7 +24,7 @@ pub(crate) fn named(stored: &Stored) -> Vec<Digest> {
 }
 
 /// The keys of the store that can go at `now`, when manifests without tags stay for `untagged_s`.
-pub(crate) fn find(all: &All, untagged_s: i64, now: i64) -> Vec<String> {
+pub(crate) fn find(all: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
     let mut live: HashSet<(&str, Digest)> =
         all.tags.iter().map(|(repository, _, digest)| (repository.as_str(), *digest)).collect();
     for (repository, digest, stored) in &all.manifests {
@@ -74,7 +74,7 @@ mod tests {
         let index = json!({"schemaVersion": 2, "manifests": [blob("child")]});
         let repository = || "a".to_owned();
         let link = Link { size: 1, at: 0 };
-        let all = All {
+        let all = Inventory {
             tags: vec![(repository(), "v1".into(), d("index"))],
             manifests: vec![
                 (repository(), d("index"), stored(index, 0)),

@@ -40,12 +40,12 @@ impl Service {
         parts: &Parts,
         body: Body,
     ) -> Answer {
-        let invalid = |why: String| Refusal::bad("MANIFEST_INVALID", why);
+        let invalid = |why: String| Refusal::bad_request("MANIFEST_INVALID", why);
         let read = Limited::new(body, MANIFEST_BYTES_MAX).collect().await;
         let body = read.map_err(|error| invalid(format!("the manifest cannot be read: {error}")))?.to_bytes();
         let digest = Digest::of(&body);
         if matches!(wanted, ManifestReference::Digest(wanted) if *wanted != digest) {
-            return Err(Refusal::bad("DIGEST_INVALID", format!("the manifest is {digest}")));
+            return Err(Refusal::bad_request("DIGEST_INVALID", format!("the manifest is {digest}")));
         }
         let document = Document::parse(&body).map_err(|error| invalid(error.to_string()))?;
         self.check(repository, &document).await?;
@@ -64,7 +64,10 @@ impl Service {
     /// Whether the repository has what a manifest names.
     async fn check(&self, repository: &Repository, document: &Document) -> Result<(), Refusal> {
         let missing = |what: &Digest| {
-            Refusal::bad("MANIFEST_BLOB_UNKNOWN", format!("{what} was not pushed to {}", repository.as_str()))
+            Refusal::bad_request(
+                "MANIFEST_BLOB_UNKNOWN",
+                format!("{what} was not pushed to {}", repository.as_str()),
+            )
         };
         match document {
             Document::Image(manifest) => {

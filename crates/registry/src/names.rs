@@ -45,7 +45,7 @@ pub(crate) struct Link {
 
 /// Everything that is known, for looking for garbage.
 #[derive(Debug, Default)]
-pub(crate) struct All {
+pub(crate) struct Inventory {
     /// Repository, tag and digest.
     pub(crate) tags: Vec<(String, String, Digest)>,
     pub(crate) manifests: Vec<(String, Digest, Stored)>,
@@ -185,9 +185,9 @@ impl Names {
     }
 
     /// Everything, in one read.
-    pub(crate) async fn all(&self) -> Result<All, Refusal> {
+    pub(crate) async fn all(&self) -> Result<Inventory, Refusal> {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
-        let mut all = All::default();
+        let mut all = Inventory::default();
         for kv in &found.kvs {
             let Some(key) = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(PREFIX)) else {
                 continue;

@@ -15,7 +15,7 @@ impl Repository {
         let parsed: Result<Reference, _> = format!("coracle.local/{name}").parse();
         match parsed {
             Ok(reference) if reference.path() == name => Ok(Self(name.to_owned())),
-            _ => Err(Refusal::bad("NAME_INVALID", format!("{name:?} is no name of a repository"))),
+            _ => Err(Refusal::bad_request("NAME_INVALID", format!("{name:?} is no name of a repository"))),
         }
     }
 
@@ -74,7 +74,7 @@ impl Route {
         };
         let repository = Repository::parse(&name.join("/"))?;
         let digest = |text: &str| {
-            text.parse::<Digest>().map_err(|error| Refusal::bad("DIGEST_INVALID", error.to_string()))
+            text.parse::<Digest>().map_err(|error| Refusal::bad_request("DIGEST_INVALID", error.to_string()))
         };
         Ok(match rest {
             Rest::Tags => Self::Tags(repository),
@@ -89,7 +89,7 @@ impl Route {
             }
             Rest::Manifest(tag) => {
                 if format!("x:{tag}").parse::<Reference>().is_err() {
-                    return Err(Refusal::bad("TAG_INVALID", format!("{tag:?} is no tag")));
+                    return Err(Refusal::bad_request("TAG_INVALID", format!("{tag:?} is no tag")));
                 }
                 Self::Manifest(repository, ManifestReference::Tag(tag.to_owned()))
             }

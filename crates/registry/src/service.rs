@@ -151,14 +151,14 @@ impl Service {
         *tidied = Some(Instant::now());
         let service = self.clone();
         tokio::spawn(async move {
-            if let Err(refusal) = service.tidy(garbage::UNTAGGED_S).await {
+            if let Err(refusal) = service.remove_unreferenced(garbage::UNTAGGED_S).await {
                 tracing::warn!(why = refusal.message, "the registry's garbage is not collected");
             }
         });
     }
 
     /// Removes what nobody can ask for any more.
-    pub(crate) async fn tidy(&self, untagged_s: i64) -> Result<(), Refusal> {
+    pub(crate) async fn remove_unreferenced(&self, untagged_s: i64) -> Result<(), Refusal> {
         let all = self.0.names.all().await?;
         let gone = garbage::find(&all, untagged_s, now_s());
         if !gone.is_empty() {

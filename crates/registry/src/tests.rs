@@ -166,13 +166,13 @@ async fn what_is_deleted_makes_room_when_the_disk_is_full() {
     assert_eq!(registry.ask("GET", "/v2/a/manifests/v1", "").await.0, 404);
     registry.age();
     // Its manifest is young: a pull may be under way.
-    registry.service.tidy(3600).await.unwrap();
+    registry.service.remove_unreferenced(3600).await.unwrap();
     assert_eq!(registry.blobs(), 3);
-    registry.service.tidy(0).await.unwrap();
+    registry.service.remove_unreferenced(0).await.unwrap();
     assert_eq!(registry.blobs(), 3, "its blobs are linked for a while");
     let (code, ..) = registry.ask("DELETE", &format!("/v2/a/blobs/{}", Digest::of(&[1; 60])), "").await;
     assert_eq!(code, 202);
-    registry.service.tidy(0).await.unwrap();
+    registry.service.remove_unreferenced(0).await.unwrap();
     assert_eq!(registry.blobs(), 2);
     assert_eq!(registry.push("a", "v3", &[3; 60]).await, 201);
 }

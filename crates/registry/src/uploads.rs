@@ -19,8 +19,9 @@ fn parameter(parts: &Parts, name: &str) -> Option<String> {
 }
 
 fn digest(text: &str) -> Result<Digest, Refusal> {
-    text.parse()
-        .map_err(|error: coracle_images::InvalidDigest| Refusal::bad("DIGEST_INVALID", error.to_string()))
+    text.parse().map_err(|error: coracle_images::InvalidDigest| {
+        Refusal::bad_request("DIGEST_INVALID", error.to_string())
+    })
 }
 
 /// That there is more to come, and from where on.
@@ -70,7 +71,7 @@ impl Service {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         let length = length.unwrap_or(0);
         if !self.0.blobs.has_room(length) {
-            self.tidy(garbage::UNTAGGED_SHORT_S).await?;
+            self.remove_unreferenced(garbage::UNTAGGED_SHORT_S).await?;
             if !self.0.blobs.has_room(length) {
                 return Err(self.0.blobs.full());
             }
@@ -113,7 +114,7 @@ impl Service {
             return Ok(goes_on(StatusCode::ACCEPTED, repository, id, length));
         }
         let wanted = parameter(parts, "digest");
-        let wanted = wanted.ok_or_else(|| Refusal::bad("DIGEST_INVALID", "the digest is missing"))?;
+        let wanted = wanted.ok_or_else(|| Refusal::bad_request("DIGEST_INVALID", "the digest is missing"))?;
         let wanted = digest(&wanted)?;
         let size = self.0.blobs.finish(path, wanted).await?;
         self.linked(repository, &wanted, size).await

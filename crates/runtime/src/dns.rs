@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use coracle_cri::runtime::v1::DnsConfig;
 use coracle_network::Resolver;
 
-use crate::files::{MountPoint, What};
+use crate::files::{MountPoint, MountSource};
 
 const PATH: &str = "/etc/resolv.conf";
 /// What resolv.conf(5) has without the option.
@@ -25,7 +25,7 @@ pub(crate) fn mount(dns: &DnsConfig, others: &[MountPoint]) -> Option<MountPoint
     let is_wanted = !content.is_empty() && others.iter().all(|mount| mount.at != PATH);
     is_wanted.then(|| MountPoint {
         at: PATH.to_owned(),
-        what: What::Text(content),
+        what: MountSource::Text(content),
         writable: false,
         group: None,
     })
@@ -59,7 +59,7 @@ mod tests {
         };
         assert_eq!(resolver(&dns), Resolver { searches: dns.searches.clone(), ndots: 2 });
         let mounted = mount(&dns, &[]).unwrap();
-        let What::Text(text) = &mounted.what else { panic!("a text") };
+        let MountSource::Text(text) = &mounted.what else { panic!("a text") };
         let expected = "search ns.svc.cluster.local example.org\nnameserver 10.0.0.10\nnameserver 1.1.1.1\n\
                         options ndots:5 edns0 ndots:2\n";
         assert_eq!(text, expected);

@@ -56,7 +56,7 @@ pub(crate) struct Command {
 
 /// A program that somebody executes. It ends when this is dropped, and so does what it has started.
 #[derive(Debug)]
-pub(crate) struct Executed {
+pub(crate) struct ExecProcess {
     pub(crate) stdin: Option<Pipe>,
     pub(crate) stdout: Pipe,
     pub(crate) stderr: Pipe,
@@ -64,7 +64,7 @@ pub(crate) struct Executed {
     guest: AbortOnDropHandle<Exit>,
 }
 
-impl Drop for Executed {
+impl Drop for ExecProcess {
     fn drop(&mut self) {
         if !self.guest.is_finished() {
             self.signals.kill.cancel();
@@ -80,7 +80,7 @@ pub(crate) struct Output {
     pub(crate) code: i32,
 }
 
-impl Executed {
+impl ExecProcess {
     /// Waits for the end.
     pub(crate) async fn exit(&mut self) -> Exit {
         (&mut self.guest).await.unwrap_or_else(|_| Exit::signalled(KILLED))
@@ -146,7 +146,7 @@ impl Workload {
                 exit = Box::pin(workload.run_command(&call, Vec::new())) => exit,
             };
             if !exit.message.is_empty() {
-                stdio.complain(&exit.message);
+                stdio.log_error(&exit.message);
             }
             exit
         });
@@ -162,7 +162,7 @@ impl Workload {
         command: Command,
         stdin: bool,
         tty: bool,
-    ) -> Result<Executed, ExecError> {
+    ) -> Result<ExecProcess, ExecError> {
         let stdin = stdin.then(Pipe::default);
         let stdout = Pipe::default();
         let stderr = if tty { stdout.clone() } else { Pipe::default() };
@@ -177,7 +177,7 @@ impl Workload {
         let signals = Signals::default();
         let streams = Streams { stdin: stdin.clone(), written: [stdout.clone(), stderr.clone()] };
         let (_, task) = self.start(command, environment, stdio, signals.clone(), 0, streams)?;
-        Ok(Executed { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
+        Ok(ExecProcess { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
     }
 
     /// Runs a command to its end; without `limit` that may be never.

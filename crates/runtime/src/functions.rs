@@ -13,7 +13,7 @@ use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
 
 use crate::account::Account;
 use crate::exit::Exit;
-use crate::guest::{Guest, Reach};
+use crate::guest::{Capabilities, Guest};
 use crate::host::{Host, HostError};
 use crate::http::Trust;
 use crate::process::{MAIN, Process, Signals};
@@ -123,7 +123,7 @@ async fn run(
     wasi.stdin(MemoryInputPipe::new(input)).stdout(output.clone()).stderr(complaints.clone());
     let account = Arc::new(Account::new(limits.memory_bytes, Arc::default()));
     let process = Process::new(MAIN, 0, Vec::new(), Signals::default(), Arc::clone(&account));
-    let reach = Reach {
+    let reach = Capabilities {
         files: None,
         net,
         trust: Trust::new(None, &[]),

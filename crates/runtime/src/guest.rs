@@ -36,7 +36,7 @@ pub(crate) struct Guest {
     http: WasiHttpCtx,
     outgoing: OutgoingHttp,
     table: ResourceTable,
-    reach: Reach,
+    reach: Capabilities,
     memory: Share,
     /// What a module has open; a component has handles.
     preview1: preview1::State,
@@ -47,13 +47,13 @@ pub(crate) struct Guest {
 impl Drop for Guest {
     fn drop(&mut self) {
         if !self.has_finished {
-            http::break_off(&mut self.table);
+            http::abort_bodies(&mut self.table);
         }
     }
 }
 
 /// What a guest can reach beyond its own memory.
-pub(crate) struct Reach {
+pub(crate) struct Capabilities {
     /// None for functions.
     pub(crate) files: Option<Root>,
     pub(crate) net: PodNet,
@@ -69,7 +69,7 @@ pub(crate) struct Reach {
 
 impl Guest {
     /// A store for one instance, whose calls yield at every tick of the epoch.
-    pub(crate) fn store(engine: &Engine, wasi: WasiCtx, reach: Reach) -> Store<Self> {
+    pub(crate) fn store(engine: &Engine, wasi: WasiCtx, reach: Capabilities) -> Store<Self> {
         let mut table = ResourceTable::new();
         table.set_max_capacity(HANDLES_MAX);
         let mut http = WasiHttpCtx::new();

@@ -61,21 +61,21 @@ pub(crate) struct Host {
     programs: Mutex<HashMap<Source, Entry>>,
 }
 
-type Made = BoxFuture<'static, Result<Arc<Program>, Arc<ProgramError>>>;
+type CompilationFuture = BoxFuture<'static, Result<Arc<Program>, Arc<ProgramError>>>;
 
 /// A program in the making, or made. Clones wait for the same one; when all are gone, it is not made further.
-pub(crate) type Making = Shared<Made>;
+pub(crate) type SharedCompilation = Shared<CompilationFuture>;
 
 enum Entry {
-    Making(WeakShared<Made>),
-    Made(Arc<Program>),
+    Compiling(WeakShared<CompilationFuture>),
+    Compiled(Arc<Program>),
 }
 
 impl Entry {
     fn is_used(&self) -> bool {
         match self {
-            Self::Making(making) => making.upgrade().is_some(),
-            Self::Made(program) => Arc::strong_count(program) > 1,
+            Self::Compiling(compilation) => compilation.upgrade().is_some(),
+            Self::Compiled(program) => Arc::strong_count(program) > 1,
         }
     }
 }
@@ -146,17 +146,21 @@ impl Host {
 
     /// Whether a program is made already.
     pub(crate) fn has_program(&self, source: &Source) -> bool {
-        matches!(self.programs.lock().get(source), Some(Entry::Made(_)))
+        matches!(self.programs.lock().get(source), Some(Entry::Compiled(_)))
     }
 
     /// The program in a module. Made once, however many ask at the same time, and as long as any of them waits.
-    pub(crate) fn program(self: &Arc<Self>, images: &coracle_images::Store, source: Source) -> Making {
+    pub(crate) fn program(
+        self: &Arc<Self>,
+        images: &coracle_images::Store,
+        source: Source,
+    ) -> SharedCompilation {
         let mut programs = self.programs.lock();
         match programs.get(&source) {
-            Some(Entry::Made(program)) => return ready(Ok(Arc::clone(program))).boxed().shared(),
-            Some(Entry::Making(making)) => {
-                if let Some(making) = making.upgrade() {
-                    return making;
+            Some(Entry::Compiled(program)) => return ready(Ok(Arc::clone(program))).boxed().shared(),
+            Some(Entry::Compiling(compilation)) => {
+                if let Some(compilation) = compilation.upgrade() {
+                    return compilation;
                 }
             }
             None => {}
@@ -169,18 +173,18 @@ impl Host {
             let made = host.make(&images, &source).await.map(Arc::new);
             let mut programs = host.programs.lock();
             match &made {
-                Ok(program) => drop(programs.insert(source, Entry::Made(Arc::clone(program)))),
+                Ok(program) => drop(programs.insert(source, Entry::Compiled(Arc::clone(program)))),
                 // Whoever asks next tries again.
                 Err(_) => drop(programs.remove(&source)),
             }
             made.map_err(Arc::new)
         }));
-        let making = async move { task.await.unwrap_or_else(|error| Err(Arc::new(failed(&error)))) };
-        let making = making.boxed().shared();
-        if let Some(weak) = making.downgrade() {
-            programs.insert(key, Entry::Making(weak));
+        let compilation = async move { task.await.unwrap_or_else(|error| Err(Arc::new(failed(&error)))) };
+        let compilation = compilation.boxed().shared();
+        if let Some(weak) = compilation.downgrade() {
+            programs.insert(key, Entry::Compiling(weak));
         }
-        making
+        compilation
     }
 
     async fn make(
@@ -204,7 +208,8 @@ impl Host {
         module: &Digest,
     ) -> Result<(Code, bool), ProgramError> {
         let (host, store, id) = (Arc::clone(self), images.clone(), *module);
-        let kept = in_thread(move || Ok(Code::kept(host.engine(), store.code(), &id, &host.target))).await?;
+        let kept =
+            in_thread(move || Ok(Code::from_cached(host.engine(), store.code(), &id, &host.target))).await?;
         if let Some(code) = kept {
             return Ok((code, true));
         }

@@ -35,7 +35,7 @@ pub(crate) fn add_to_linker<T: 'static>(
         "subscribe",
         move |mut store: StoreContextMut<'_, T>, ()| -> wasmtime::Result<(Resource<DynPollable>,)> {
             let Lifecycle { signals, table } = lifecycle(store.data_mut());
-            let stop = table.push(Stop(signals.heed()))?;
+            let stop = table.push(Stop(signals.handle_termination()))?;
             Ok((subscribe(table, stop)?,))
         },
     )

@@ -24,7 +24,7 @@ use coracle_cri::runtime::v1::{ContainerConfig, Mount};
 use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, VOLUME_GROUPS};
 use serde::Deserialize;
 
-use crate::files::{self, HostDevice, MountPoint, Volumes, What};
+use crate::files::{self, HostDevice, MountPoint, MountSource, Volumes};
 use crate::record::second_name;
 use crate::spec::SpecError;
 
@@ -82,39 +82,40 @@ impl Sources<'_> {
         let at = mount_path(&mount.container_path)?;
         let what = match (&mount.image, in_memory.get(&mount.container_path)) {
             (Some(image), _) => self.image(&image.image, &mount.image_sub_path)?,
-            (None, Some(volume)) => {
-                What::Memory(self.volumes.volume(&volume.volume, volume.bytes, group), volume.path.clone())
-            }
+            (None, Some(volume)) => MountSource::Memory(
+                self.volumes.volume(&volume.volume, volume.bytes, group),
+                volume.path.clone(),
+            ),
             (None, None) => self.of_host(Path::new(&mount.host_path), number)?,
         };
-        let writable = !mount.readonly && !matches!(what, What::Image(..));
+        let writable = !mount.readonly && !matches!(what, MountSource::Image(..));
         Ok(MountPoint { at, what, writable, group })
     }
 
-    fn image(&self, name: &str, path: &str) -> Result<What, SpecError> {
+    fn image(&self, name: &str, path: &str) -> Result<MountSource, SpecError> {
         let failed = |problem: &str| SpecError::Mount { what: name.to_owned(), problem: problem.to_owned() };
         let found = self.images.resolve(name).ok_or_else(|| failed("the image is not on this node"))?;
         let image = self.images.image(&found).map_err(|error| failed(&error.to_string()))?;
         let root = image.root.ok_or_else(|| failed("the image is a single module and has no files"))?;
-        Ok(What::Image(root, path.to_owned()))
+        Ok(MountSource::Image(root, path.to_owned()))
     }
 
-    fn of_host(&self, path: &Path, number: Option<usize>) -> Result<What, SpecError> {
+    fn of_host(&self, path: &Path, number: Option<usize>) -> Result<MountSource, SpecError> {
         let failed = |error: io::Error| SpecError::Mount {
             what: path.display().to_string(),
             problem: error.to_string(),
         };
         let (path, is_directory) = real_place(path, self.is_written).map_err(failed)?;
         if is_directory {
-            return Ok(What::Directory(path));
+            return Ok(MountSource::Directory(path));
         }
-        let Some(number) = number else { return Ok(What::File(path)) };
+        let Some(number) = number else { return Ok(MountSource::File(path)) };
         let second = second_name(self.folder, number);
         match files::link(&path, &second) {
-            Ok(()) => Ok(What::File(second)),
+            Ok(()) => Ok(MountSource::File(second)),
             Err(error) => {
                 tracing::debug!(path = %path.display(), %error, "mounted where it is");
-                Ok(What::File(path))
+                Ok(MountSource::File(path))
             }
         }
     }
@@ -122,8 +123,11 @@ impl Sources<'_> {
 
 fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecError> {
     let (is_readable, is_writable) = (device.permissions.contains('r'), device.permissions.contains('w'));
-    let what =
-        What::HostDevice(HostDevice { path: device.host_path.clone().into(), is_readable, is_writable });
+    let what = MountSource::HostDevice(HostDevice {
+        path: device.host_path.clone().into(),
+        is_readable,
+        is_writable,
+    });
     Ok(MountPoint { at: mount_path(&device.container_path)?, what, writable: is_writable, group: None })
 }
 
@@ -243,7 +247,7 @@ mod tests {
         fs::rename(dir.path().join("new"), dir.path().join("key")).unwrap();
         // The same at the second time, when the container starts.
         for _ in 0..2 {
-            let What::File(path) = &found[0].what else { panic!("a file") };
+            let MountSource::File(path) = &found[0].what else { panic!("a file") };
             assert_eq!(fs::read_to_string(path).unwrap(), "old");
             points(dir.path(), vec![mount(&dir.path().join("key"), "/etc/key")]).unwrap();
         }
@@ -258,8 +262,8 @@ mod tests {
         let annotations = [(LASTING_FILES.to_owned(), r#"["/key"]"#.to_owned())].into();
         let config = ContainerConfig { mounts, annotations, ..Default::default() };
         let found = points_of(dir.path(), &config).unwrap();
-        assert!(matches!(&found[0].what, What::File(path) if *path == key));
-        assert!(matches!(&found[1].what, What::File(path) if *path != key));
+        assert!(matches!(&found[0].what, MountSource::File(path) if *path == key));
+        assert!(matches!(&found[1].what, MountSource::File(path) if *path != key));
     }
 
     #[test]
@@ -267,7 +271,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let absent = dir.path().join("some/where");
         let found = points(dir.path(), vec![mount(&absent, "/x")]).unwrap();
-        assert!(matches!(&found[0].what, What::Directory(path) if path.is_dir()));
+        assert!(matches!(&found[0].what, MountSource::Directory(path) if path.is_dir()));
         assert!(absent.is_dir());
     }
 
@@ -280,7 +284,7 @@ mod tests {
         symlink("/", shared.join("out")).unwrap();
         symlink("../shared/deep", own.join("in")).unwrap();
         let found = points(dir.path(), vec![mount(&own.join("in"), "/x")]).unwrap();
-        assert!(matches!(&found[0].what, What::Directory(path) if path.ends_with("shared/deep")));
+        assert!(matches!(&found[0].what, MountSource::Directory(path) if path.ends_with("shared/deep")));
         for path in ["out", "out/etc"] {
             let refused = points(dir.path(), vec![mount(&shared.join(path), "/x")]);
             assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");

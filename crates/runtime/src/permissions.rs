@@ -7,7 +7,7 @@ use wasmtime::component::{HasData, Linker};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode as FileError;
 use wasmtime_wasi::runtime::spawn_blocking;
 
-use crate::files::{Base, Credentials, FileResult, Permissions, Root};
+use crate::files::{BaseDirectory, Credentials, FileResult, Permissions, Root};
 
 mod generated {
     wasmtime::component::bindgen!({
@@ -58,7 +58,7 @@ impl From<FileError> for ErrorCode {
 pub(crate) async fn with_path<T: Send + 'static>(
     root: Option<&Root>,
     path: String,
-    work: impl FnOnce(&Base, &str, &Credentials) -> FileResult<T> + Send + 'static,
+    work: impl FnOnce(&BaseDirectory, &str, &Credentials) -> FileResult<T> + Send + 'static,
 ) -> FileResult<T> {
     let root = root.ok_or(FileError::NoEntry)?;
     let (base, who) = (root.base(), Arc::clone(root.credentials()));

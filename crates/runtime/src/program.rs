@@ -242,7 +242,12 @@ impl Code {
     }
 
     /// Code that was kept.
-    pub(crate) fn kept(engine: &Engine, cache: &CodeCache, module: &Digest, target: &Target) -> Option<Self> {
+    pub(crate) fn from_cached(
+        engine: &Engine,
+        cache: &CodeCache,
+        module: &Digest,
+        target: &Target,
+    ) -> Option<Self> {
         let code = Self::load(engine, &cache.get(module, target)?);
         code.inspect_err(|error| tracing::warn!(%module, %error, "cached code not usable; compiling")).ok()
     }

@@ -130,7 +130,7 @@ impl Scheduler {
     pub(crate) async fn run(mut self, sources: &Sources) {
         let mut changes = sources.subscribe();
         loop {
-            self.take_in(&mut changes);
+            self.apply_changes(&mut changes);
             while let Some(outcome) = self.binder.try_next() {
                 self.bound(outcome);
             }
@@ -145,7 +145,7 @@ impl Scheduler {
     }
 
     /// Takes in everything that has changed; pods last, since they are decided on by the rest.
-    fn take_in(&mut self, changes: &mut Changes) {
+    fn apply_changes(&mut self, changes: &mut Changes) {
         while let Some(change) = changes.namespaces.try_next() {
             self.namespace_changed(&change);
         }
@@ -395,7 +395,7 @@ impl Scheduler {
         let actions = self.framework.binding(&state, pod, &node);
         // It shares the cluster's counts, which would be copied for the change.
         drop(state);
-        self.cluster.storage_mut().promise(&pod.uid, &actions);
+        self.cluster.storage_mut().assume_bindings(&pod.uid, &actions);
         self.cluster.assume(Arc::clone(pod), Arc::clone(&node));
         self.binder.start(Arc::clone(pod), node, actions);
     }
@@ -404,7 +404,7 @@ impl Scheduler {
     pub(crate) fn bound(&mut self, outcome: Outcome) {
         let Outcome { pod, node, result } = outcome;
         let now = self.now();
-        self.cluster.storage_mut().settle(&pod.uid);
+        self.cluster.storage_mut().forget_assumed(&pod.uid);
         match result {
             Ok(()) => {
                 self.queue.remove(&pod.uid);

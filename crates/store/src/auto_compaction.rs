@@ -50,7 +50,7 @@ impl AutoCompactor {
     }
 
     /// Looks: `revision` is the newest now. Answers up to where to compact.
-    pub(crate) fn look(&mut self, now: Duration, revision: i64) -> Option<i64> {
+    pub(crate) fn observe(&mut self, now: Duration, revision: i64) -> Option<i64> {
         match self.mode {
             AutoCompaction::Revisions(keep) => (revision > keep).then(|| revision - keep.max(0)),
             AutoCompaction::Period(period) => self.look_back(now, revision, period),
@@ -82,9 +82,9 @@ mod tests {
     #[test]
     fn keeps_a_number_of_revisions() {
         let mut compactor = AutoCompactor::new(AutoCompaction::Revisions(100));
-        assert_eq!(compactor.look(Duration::ZERO, 100), None);
-        assert_eq!(compactor.look(Duration::ZERO, 101), Some(1));
-        assert_eq!(compactor.look(Duration::ZERO, 5_000), Some(4_900));
+        assert_eq!(compactor.observe(Duration::ZERO, 100), None);
+        assert_eq!(compactor.observe(Duration::ZERO, 101), Some(1));
+        assert_eq!(compactor.observe(Duration::ZERO, 5_000), Some(4_900));
     }
 
     #[test]
@@ -96,7 +96,7 @@ mod tests {
             let mut compactions = Vec::new();
             for now in (0..=13 * HOUR).step_by(step as usize) {
                 // A revision per second.
-                if let Some(target) = compactor.look(Duration::from_secs(now), now as i64) {
+                if let Some(target) = compactor.observe(Duration::from_secs(now), now as i64) {
                     compactions.push((now, target));
                     assert!(now as i64 - target >= (hours * HOUR) as i64, "nothing younger goes");
                 }

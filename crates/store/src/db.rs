@@ -14,9 +14,9 @@ use parking_lot::{Mutex, RwLock};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend, WriteTransaction};
 
 use crate::{
+    disk_health::{DiskFile, DiskHealth},
     fault::Fault,
     memory::SparseMemory,
-    trouble::{Of, Trouble},
 };
 
 /// Ranges written since the last sync that are kept apart; more become one.
@@ -40,7 +40,7 @@ impl Source {
     }
 
     /// Opens it, or makes it; in that case, what is left to do when the database is whole.
-    pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<Made>)> {
+    pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<StagedFile>)> {
         let mut made = None;
         let syncs = !matches!(self, Self::Unsynced(_));
         let storage: Arc<dyn StorageBackend> = match self {
@@ -53,7 +53,7 @@ impl Source {
                 options.read(true).write(true);
                 let file = match options.open(&path) {
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                        let new = Made { unfinished: path.with_extension("new"), path };
+                        let new = StagedFile { unfinished: path.with_extension("new"), path };
                         options.create(true).truncate(true).mode(0o600);
                         made.insert(new).open(&options)?
                     }
@@ -68,12 +68,12 @@ impl Source {
 
 /// A file that gets its name when what is in it is whole: one that lost power while it was
 /// made could not be told from one that is damaged.
-pub(crate) struct Made {
+pub(crate) struct StagedFile {
     unfinished: PathBuf,
     path: PathBuf,
 }
 
-impl Made {
+impl StagedFile {
     fn open(&self, options: &OpenOptions) -> io::Result<File> {
         options.open(&self.unfinished)
     }
@@ -137,7 +137,7 @@ impl StorageBackend for FileStorage {
 pub(crate) struct SharedBackend {
     storage: Arc<dyn StorageBackend>,
     unsynced: Arc<Mutex<Unsynced>>,
-    patience: Arc<RwLock<Option<(Trouble, Of)>>>,
+    patience: Arc<RwLock<Option<(DiskHealth, DiskFile)>>>,
 }
 
 #[derive(Debug, Default)]
@@ -164,15 +164,15 @@ impl Unsynced {
 
 impl SharedBackend {
     /// Lets writes wait for the disk from now on.
-    pub(crate) fn be_patient(&self, trouble: Trouble, of: Of) {
-        *self.patience.write() = Some((trouble, of));
+    pub(crate) fn be_patient(&self, disk_health: DiskHealth, of: DiskFile) {
+        *self.patience.write() = Some((disk_health, of));
     }
 
     /// Does something that only the disk can fail, in the way that this one has.
     pub(crate) fn persist<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let patience = self.patience.read().clone();
         match patience {
-            Some((trouble, of)) => trouble.persist(of, write),
+            Some((disk_health, of)) => disk_health.persist(of, write),
             None => write(),
         }
     }

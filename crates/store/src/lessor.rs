@@ -27,7 +27,7 @@ pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A lease's replicated terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct LeaseTtl {
     /// Granted time to live, in seconds.
     pub(crate) ttl_s: i64,
     /// Seconds that were left at the last checkpoint; 0 when it has the full time.
@@ -88,7 +88,7 @@ impl Lessor {
     }
 
     /// Begins to lead: every lease gets its deadline.
-    pub(crate) fn promote(&self, leases: impl Iterator<Item = (i64, Terms)>) {
+    pub(crate) fn promote(&self, leases: impl Iterator<Item = (i64, LeaseTtl)>) {
         let now = self.clock.now();
         let mut inner = self.inner.lock();
         *inner = Inner { leading: true, ..Inner::default() };
@@ -217,7 +217,7 @@ mod tests {
         let clock = ManualClock::default();
         let lessor = Lessor::new(Arc::new(clock.clone()));
         assert_eq!(lessor.keep_alive(1), Err(Error::NoLeader));
-        lessor.promote([(1, Terms { ttl_s: 600, remaining_s: 30 })].into_iter());
+        lessor.promote([(1, LeaseTtl { ttl_s: 600, remaining_s: 30 })].into_iter());
         lessor.apply(&[granted(2, 10), granted(3, 20)]);
         assert_eq!(lessor.next_deadline(), Some(Duration::from_secs(10)));
         clock.advance(Duration::from_secs(9));

@@ -53,7 +53,7 @@
 //! | other masters | `peer` |
 //! | keyspace | `snapshot`, `state_machine`, `mvcc`, `lessor`, `watcher` |
 //! | log | `raft` |
-//! | files | `db`, `trouble`, `datadir` |
+//! | files | `db`, `disk_health`, `datadir` |
 //! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock` |
 //!
 //! # What is promised
@@ -203,6 +203,7 @@ mod codec;
 mod command;
 mod datadir;
 mod db;
+mod disk_health;
 mod embedded;
 pub mod etcd;
 mod external;
@@ -217,7 +218,6 @@ mod peer;
 mod raft;
 pub mod snapshot;
 mod state_machine;
-mod trouble;
 mod watcher;
 
 pub use auto_compaction::AutoCompaction;

@@ -105,7 +105,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let is_last = entry.is_none();
             work.extend(entry);
             if is_last || work.len() >= APPLY_ENTRIES_MAX {
-                self.store.room().await;
+                self.store.wait_for_capacity().await;
                 self.store.apply(std::mem::take(&mut work))?;
             }
             if is_last {
@@ -153,10 +153,10 @@ mod tests {
         clock::ManualClock,
         datadir::{LOG_FILE, STATE_FILE},
         db::Source,
+        disk_health::DiskHealth,
         lessor::Lessor,
         mvcc::{disk::Disk, store::Flushing},
         raft::log::Log,
-        trouble::Trouble,
     };
 
     struct Files;
@@ -167,9 +167,10 @@ mod tests {
             let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
             let disk = Disk::open(Source::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
             let store =
-                Store::new(disk, lessor, Flushing { inline: false, ephemeral: false }, Trouble::default())
+                Store::new(disk, lessor, Flushing { inline: false, ephemeral: false }, DiskHealth::default())
                     .unwrap();
-            let log = Log::open(Source::File(dir.path().join(LOG_FILE)), false, Trouble::default()).unwrap();
+            let log =
+                Log::open(Source::File(dir.path().join(LOG_FILE)), false, DiskHealth::default()).unwrap();
             Ok((dir, log, Machine::new(store)))
         }
     }

@@ -33,14 +33,14 @@ fn hash(value: impl Hash) -> u64 {
 
 /// A master's directory.
 #[derive(Debug, Default)]
-pub(crate) struct Published {
+pub(crate) struct PublishedDirectory {
     /// Nothing is sent before: an agent would forget the nodes that are not read yet.
     pub(crate) is_complete: bool,
     /// The digest, and the lines by node. An empty bucket stays, with the digest 0.
     buckets: BTreeMap<u8, (u64, BTreeMap<String, String>)>,
 }
 
-impl Published {
+impl PublishedDirectory {
     /// Sets or removes the line of a node; whether that is a change.
     pub(crate) fn set(&mut self, node: &str, line: Option<String>) -> bool {
         let (digest, lines) = self.buckets.entry(hash(node).to_le_bytes()[0]).or_default();
@@ -75,7 +75,10 @@ impl Published {
 }
 
 /// Keeps an agent's directory up to date until the stream breaks.
-pub(crate) async fn serve(stream: BoxIo, mut published: watch::Receiver<Published>) -> io::Result<()> {
+pub(crate) async fn serve(
+    stream: BoxIo,
+    mut published: watch::Receiver<PublishedDirectory>,
+) -> io::Result<()> {
     let (mut stream, mut digests) = (BufReader::with_capacity(256, stream), [0; 256]);
     for (index, digest) in read_line(&mut stream).await?.split(' ').filter_map(|pair| parse_bucket(pair, ':'))
     {
@@ -151,8 +154,8 @@ async fn read_line(stream: &mut BufReader<BoxIo>) -> io::Result<String> {
 mod tests {
     use super::*;
 
-    fn fleet(nodes: u32) -> Published {
-        let mut published = Published { is_complete: true, ..Published::default() };
+    fn fleet(nodes: u32) -> PublishedDirectory {
+        let mut published = PublishedDirectory { is_complete: true, ..PublishedDirectory::default() };
         for node in 0..nodes {
             published.set(&format!("device-{node}"), Some(format!("device-{node} 10.128.0.0/18")));
         }
@@ -160,7 +163,7 @@ mod tests {
     }
 
     /// The lines that `directory` has after the first update of a master.
-    async fn synced(directory: &mut Directory, published: Published) -> Vec<String> {
+    async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
         let ((near, far), (_master, published)) = (tokio::io::duplex(1024), watch::channel(published));
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
         let updated = |now: &Directory| sender.send(now.lines().map(str::to_owned).collect()).unwrap();

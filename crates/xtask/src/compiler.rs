@@ -20,7 +20,7 @@ impl Compiler {
     ///
     /// # Errors
     /// When it does not start, or leaves something out.
-    pub fn ask() -> Result<Self> {
+    pub fn detect() -> Result<Self> {
         let facts = rustc(&["-vV"])?;
         let fact = |name: &str| {
             let line = facts.lines().find_map(|line| line.strip_prefix(name));

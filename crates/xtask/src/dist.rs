@@ -37,7 +37,7 @@ enum Profile {
 /// When a build or a benchmark fails, without an `llvm-profdata` that fits the compiler, and without `cargo-zigbuild`
 /// for a `target` of Linux.
 pub fn build(root: &Path, target: Option<&str>) -> Result<()> {
-    let compiler = Compiler::ask()?;
+    let compiler = Compiler::detect()?;
     let subcommand = target.map_or(Ok("build"), portable_build)?;
     println!("{}", optimise(root, &compiler, subcommand, target.unwrap_or(&compiler.host))?.display());
     Ok(())

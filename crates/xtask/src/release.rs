@@ -39,7 +39,7 @@ impl Release {
     /// When a tool is missing or fails, or none of the programs runs on this machine.
     pub fn run(self, root: &Path) -> Result<()> {
         let Self { mut targets, agents_only, mut binaries, out } = self;
-        let (compiler, version) = (Compiler::ask()?, env!("CARGO_PKG_VERSION"));
+        let (compiler, version) = (Compiler::detect()?, env!("CARGO_PKG_VERSION"));
         if targets.is_empty() && binaries.is_empty() {
             targets.push(compiler.host.clone());
         }

@@ -50,7 +50,7 @@ pub fn cargo_test(root: &Path, build: Build, more: &[&str]) -> Result<()> {
     }
     command.args(&arguments);
     if let Some(runner) = env::var_os("CORACLE_TEST_RUNNER") {
-        let host = Compiler::ask()?.host.to_ascii_uppercase().replace('-', "_");
+        let host = Compiler::detect()?.host.to_ascii_uppercase().replace('-', "_");
         command.env(format!("CARGO_TARGET_{host}_RUNNER"), runner);
     }
     run(&mut command, &arguments)

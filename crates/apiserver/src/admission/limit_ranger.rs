@@ -77,7 +77,7 @@ fn is_about_pod(attributes: &Attributes<'_>) -> bool {
 
 /// The LimitRanges of a namespace. One that this master has just made counts.
 async fn ranges(namespace: &str, handles: &Handles) -> Result<Vec<Value>, Status> {
-    let found = handles.lister.known_in("", "limitranges", namespace).await?;
+    let found = handles.lister.cached_in("", "limitranges", namespace).await?;
     Ok(found.iter().filter_map(|range| range.value()).collect())
 }
 

@@ -85,12 +85,12 @@ pub(crate) struct Attributes<'a> {
     /// What is stored; `None` for what is made.
     pub(crate) old: Option<&'a Value>,
     /// What plugins have to say beside their verdicts.
-    pub(crate) notes: Notes,
+    pub(crate) notes: AdmissionOutput,
 }
 
 /// What plugins note down while they look at a write.
 #[derive(Default)]
-pub(crate) struct Notes(Mutex<Noted>);
+pub(crate) struct AdmissionOutput(Mutex<Noted>);
 
 #[derive(Default)]
 struct Noted {
@@ -99,7 +99,7 @@ struct Noted {
     is_replaced: bool,
 }
 
-impl Notes {
+impl AdmissionOutput {
     /// Adds something that the client is to be told.
     pub(crate) fn warn(&self, warning: String) {
         self.0.lock().warnings.push(warning);

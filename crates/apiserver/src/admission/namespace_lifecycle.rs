@@ -39,7 +39,7 @@ impl Plugin for NamespaceLifecycle {
         let Some(namespace) = handles.lister.lookup("", "namespaces", "", name).await? else {
             return Err(Status::not_found("", "namespaces", name));
         };
-        let terminating = match namespace.facts.field("status.phase") {
+        let terminating = match namespace.attributes.field("status.phase") {
             Some(phase) => phase == "Terminating",
             None => namespace.value().is_some_and(|value| coracle_api::meta::is_deleting(&value)),
         };

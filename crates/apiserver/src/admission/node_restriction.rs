@@ -62,7 +62,7 @@ impl Plugin for NodeRestriction {
             None
         } else if attributes.subresource == "eviction" {
             let pod = handles.lister.lookup("", "pods", attributes.namespace, attributes.name).await?;
-            let place = pod.as_ref().and_then(|pod| pod.facts.field("spec.nodeName"));
+            let place = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
             // A pod that is not there is told as such by whoever evicts it.
             let is_others = pod.is_some() && place != Some(node);
             is_others.then(|| format!("node {node} can only evict pods with spec.nodeName set to itself"))
@@ -156,7 +156,7 @@ async fn of_token(
              The object might have been deleted and then recreated"
         )));
     }
-    let is_own = pod.facts.field("spec.nodeName") == Some(node);
+    let is_own = pod.attributes.field("spec.nodeName") == Some(node);
     Ok((!is_own).then(|| "node requested token bound to a pod scheduled on a different node".to_owned()))
 }
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use coracle_api::field::FieldErrors;
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_plan::admission::pod_security::{Level, Standard, demanded, violations};
+use coracle_plan::admission::pod_security::{Level, LevelVersion, from_namespace_labels, violations};
 use serde_json::Value;
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
@@ -56,8 +56,9 @@ impl Plugin for PodSecurity {
         let Some(namespace) = handles.lister.lookup("", "namespaces", "", attributes.namespace).await? else {
             return Ok(());
         };
-        let label = |name: &str| namespace.facts.label(name);
-        let standard = |mode: &str| demanded(label, mode).unwrap_or_else(|(standard, _)| standard);
+        let label = |name: &str| namespace.attributes.label(name);
+        let standard =
+            |mode: &str| from_namespace_labels(label, mode).unwrap_or_else(|(standard, _)| standard);
         let template = template(attributes);
         let Some(pod) = object.pointer(template.unwrap_or_default()) else { return Ok(()) };
         if attributes.old.is_some_and(|old| template.is_none() && has_same_containers(old, object)) {
@@ -112,7 +113,7 @@ fn has_same_containers(old: &Value, new: &Value) -> bool {
 async fn namespace(attributes: &Attributes<'_>, new: &Value, handles: &Handles) -> Result<(), Status> {
     let of = |object: Option<&Value>, mode: &str| {
         let labels = object.and_then(meta::labels);
-        demanded(|name: &str| labels?.get(name)?.as_str(), mode)
+        from_namespace_labels(|name: &str| labels?.get(name)?.as_str(), mode)
     };
     let errors = |object: &Value| -> FieldErrors {
         let modes = ["enforce", "audit", "warn"].into_iter();
@@ -139,7 +140,7 @@ async fn namespace(attributes: &Attributes<'_>, new: &Value, handles: &Handles) 
 }
 
 /// Warnings about pods that are there already and do not meet a standard.
-async fn present(namespace: &str, standard: Standard, handles: &Handles) -> Result<Vec<String>, Status> {
+async fn present(namespace: &str, standard: LevelVersion, handles: &Handles) -> Result<Vec<String>, Status> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pod in handles.lister.newest_in("", "pods", namespace).await?.iter().take(PODS_MAX) {
         let wrong = pod.value().map(|pod| violations(standard, &pod));

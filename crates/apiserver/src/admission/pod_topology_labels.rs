@@ -36,7 +36,7 @@ impl Plugin for PodTopologyLabels {
             return Ok(());
         }
         if let Some(node) = handles.lister.lookup("", "nodes", "", name).await? {
-            copy(|name| node.facts.label(name), object);
+            copy(|name| node.attributes.label(name), object);
         }
         Ok(())
     }

@@ -111,7 +111,7 @@ pub(crate) async fn answer(registry: &Registry, info: &RequestInfo) -> Result<Va
 /// What a node's kubelet has measured, with the node's name; `None` where it does not say.
 async fn ask(registry: &Registry, node: Value) -> Option<(String, Value)> {
     let name = meta::name(&node).to_owned();
-    match registry.outbound().ask_kubelet(&node, SUMMARY, LIMIT).await {
+    match registry.outbound().get_from_kubelet(&node, SUMMARY, LIMIT).await {
         Ok(summary) => Some((name, summary)),
         Err(why) => {
             tracing::debug!(%name, %why, "a node does not say what it uses");

@@ -26,8 +26,8 @@ use crate::authorization::attributes;
 use crate::request::{Peer, RequestInfo};
 
 pub use log::LogConfig;
-use policy::{Demand, PolicyError};
 pub(crate) use policy::{Level, Policy, Stage};
+use policy::{PolicyError, RequestAuditConfig};
 
 /// What is written down, and where.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ pub(crate) struct Record {
 struct Noted {
     id: String,
     received: Timestamp,
-    demand: Demand,
+    demand: RequestAuditConfig,
     /// Who it was before impersonation.
     actor: Option<UserInfo>,
     event: Value,
@@ -139,7 +139,7 @@ impl Record {
     pub(crate) async fn received(&self, parts: &Parts, info: &RequestInfo, user: &UserInfo) {
         let line = {
             let mut noted = self.noted.lock();
-            noted.demand = self.audit.policy.demand(&attributes(user, info));
+            noted.demand = self.audit.policy.evaluate(&attributes(user, info));
             noted.event = event(&noted, parts, info, user);
             noted.line(Stage::RequestReceived, None)
         };
@@ -168,8 +168,8 @@ impl Record {
     }
 
     /// Tells the end of an answer that streams when it is dropped.
-    pub(crate) fn until_end(self: &Arc<Self>, code: StatusCode) -> Ending {
-        Ending { record: self.clone(), code }
+    pub(crate) fn until_end(self: &Arc<Self>, code: StatusCode) -> PendingCompletion {
+        PendingCompletion { record: self.clone(), code }
     }
 
     async fn write(&self, line: Option<Vec<u8>>) {
@@ -182,12 +182,12 @@ impl Record {
 }
 
 /// An answer that still streams.
-pub(crate) struct Ending {
+pub(crate) struct PendingCompletion {
     record: Arc<Record>,
     code: StatusCode,
 }
 
-impl Drop for Ending {
+impl Drop for PendingCompletion {
     fn drop(&mut self) {
         let line = self.record.noted.lock().line(Stage::ResponseComplete, Some(self.code));
         if let Some(line) = line

@@ -102,7 +102,7 @@ struct Resources {
 
 /// What the policy says of one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Demand {
+pub(crate) struct RequestAuditConfig {
     /// How much.
     pub(crate) level: Level,
     /// Stages that are left out.
@@ -128,15 +128,17 @@ impl Policy {
     }
 
     /// What is demanded of a request.
-    pub(crate) fn demand(&self, what: &Attributes<'_>) -> Demand {
-        let Some(rule) = self.rules.iter().find(|rule| rule.fits(what)) else { return Demand::default() };
+    pub(crate) fn evaluate(&self, what: &Attributes<'_>) -> RequestAuditConfig {
+        let Some(rule) = self.rules.iter().find(|rule| rule.fits(what)) else {
+            return RequestAuditConfig::default();
+        };
         // Nobody learns secrets from the log.
         let is_secret = matches!(
             what.target,
             Target::Resource { plural: "secrets" | "tokenreviews", .. }
                 | Target::Resource { subresource: Some("token"), .. }
         );
-        Demand {
+        RequestAuditConfig {
             level: if is_secret { rule.level.min(Level::Metadata) } else { rule.level },
             omitted: [&self.omit_stages[..], &rule.omit_stages].concat(),
             without_managers: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -209,7 +211,7 @@ rules:
             true => Target::Path(plural),
             false => Target::Resource { group: "", plural, subresource, namespace: Some("n"), name: None },
         };
-        policy.demand(&Attributes { user, groups: &[], verb, target }).level
+        policy.evaluate(&Attributes { user, groups: &[], verb, target }).level
     }
 
     #[test]
@@ -222,7 +224,7 @@ rules:
         assert_eq!(level(&policy, "ann", "create", "secrets"), Level::Metadata, "never what is in them");
         let health =
             Attributes { user: "ann", groups: &[], verb: "get", target: Target::Path("/healthz/ping") };
-        assert_eq!(policy.demand(&health).level, Level::None);
+        assert_eq!(policy.evaluate(&health).level, Level::None);
     }
 
     #[test]

@@ -30,13 +30,13 @@ impl NodeRelations {
     fn is_referred_to(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
         let Some(pods) = self.0.ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::Namespace(namespace.to_owned()), None).objects;
-        let mut own = pods.iter().filter(|pod| pod.facts.field(INDEXED_FIELD) == Some(node));
+        let mut own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
         own.any(|pod| {
             // Few pods are worth parsing: a token is asked for with every pod that starts. But the claim of an
             // ephemeral volume has a name that stands nowhere in its pod: it is put together.
             let may_refer =
                 || plural == "persistentvolumeclaims" || memmem::find(pod.json(), name.as_bytes()).is_some();
-            (plural == "serviceaccounts" && pod.facts.field("spec.serviceAccountName") == Some(name))
+            (plural == "serviceaccounts" && pod.attributes.field("spec.serviceAccountName") == Some(name))
                 || may_refer() && managed::read(pod.json()).is_ok_and(|pod| refers(&pod, plural, name))
         })
     }
@@ -50,7 +50,7 @@ impl NodeRelations {
     pub(crate) fn has_image(&self, node: &str, is_meant: &dyn Fn(&str) -> bool) -> bool {
         let Some(pods) = self.0.ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::All, None).objects;
-        let own = pods.iter().filter(|pod| pod.facts.field(INDEXED_FIELD) == Some(node));
+        let own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
         own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_meant))
     }
 

@@ -38,7 +38,7 @@ impl WebhookAuthorizer {
     ///
     /// # Errors
     /// Why it cannot be asked.
-    pub(crate) async fn ask(
+    pub(crate) async fn authorize(
         &self,
         who: &UserInfo,
         what: &Attributes<'_>,

@@ -73,7 +73,7 @@ pub(crate) fn accepted(headers: &HeaderMap) -> Vec<Clause<'_>> {
 
 /// What the objects of a resource can be written as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Forms {
+pub(crate) enum Representations {
     /// JSON, YAML and protobuf: built-in kinds.
     All,
     /// JSON and YAML: custom resources.
@@ -87,7 +87,7 @@ pub(crate) enum Forms {
 pub(crate) fn resource_format(
     headers: &HeaderMap,
     info: &RequestInfo,
-    forms: Forms,
+    forms: Representations,
 ) -> Result<ObjectFormat, Status> {
     let clauses = accepted(headers);
     let mut format = ObjectFormat::default();
@@ -123,7 +123,7 @@ pub(crate) fn plain_format(headers: &HeaderMap, query: &Query) -> Result<ObjectF
         .filter(|clause| clause.parameter("as").is_none())
         .find_map(|clause| encoding(clause.media_type))
         .map(|encoding| ObjectFormat { encoding, pretty, ..ObjectFormat::default() })
-        .ok_or_else(|| not_acceptable(&clauses, Forms::All, false))
+        .ok_or_else(|| not_acceptable(&clauses, Representations::All, false))
 }
 
 /// The form for an error: that of a `Status`, whatever the request is about. JSON when none is
@@ -173,7 +173,7 @@ fn encoding(media_type: &str) -> Option<Encoding> {
     }
 }
 
-fn understood(clause: &Clause<'_>, forms: Forms) -> Option<ObjectFormat> {
+fn understood(clause: &Clause<'_>, forms: Representations) -> Option<ObjectFormat> {
     let encoding = encoding(clause.media_type)?;
     if clause.parameter("stream").is_some_and(|stream| stream != "watch") {
         return None;
@@ -183,7 +183,7 @@ fn understood(clause: &Clause<'_>, forms: Forms) -> Option<ObjectFormat> {
         [kind, ..] => transformed(kind?, clause)?,
     };
     let written = match (encoding, shape) {
-        (Encoding::Protobuf, Shape::Object) => forms == Forms::All,
+        (Encoding::Protobuf, Shape::Object) => forms == Representations::All,
         (Encoding::Protobuf, Shape::Table { .. }) => false,
         _ => true,
     };
@@ -238,8 +238,8 @@ fn include_object(query: &Query) -> Result<Include, Status> {
 
 /// Types that no route of built-in kinds has are refused before those whose parameters ask too much, and in
 /// other words.
-fn not_acceptable(clauses: &[Clause<'_>], forms: Forms, streams: bool) -> Status {
-    if forms == Forms::Text || clauses.iter().any(|clause| encoding(clause.media_type).is_some()) {
+fn not_acceptable(clauses: &[Clause<'_>], forms: Representations, streams: bool) -> Status {
+    if forms == Representations::Text || clauses.iter().any(|clause| encoding(clause.media_type).is_some()) {
         return Status::not_acceptable(&BODY_MEDIA_TYPES);
     }
     let mut offered = BODY_MEDIA_TYPES.to_vec();
@@ -263,14 +263,14 @@ mod tests {
         headers
     }
 
-    fn format_of(accept: &str, uri: &str, forms: Forms) -> Result<ObjectFormat, u16> {
+    fn format_of(accept: &str, uri: &str, forms: Representations) -> Result<ObjectFormat, u16> {
         let (path, query) = uri.split_once('?').map_or((uri, None), |(p, q)| (p, Some(q)));
         let info = RequestInfo::parse(&Method::GET, path, query);
         resource_format(&headers(accept), &info, forms).map_err(|s| s.code)
     }
 
     fn format(accept: &str, uri: &str) -> Result<ObjectFormat, u16> {
-        format_of(accept, uri, Forms::All)
+        format_of(accept, uri, Representations::All)
     }
 
     const LIST: &str = "/api/v1/pods";
@@ -330,7 +330,7 @@ mod tests {
         for (accept, uri, has_details) in rows {
             let (path, query) = uri.split_once('?').map_or((uri, None), |(p, q)| (p, Some(q)));
             let info = RequestInfo::parse(&Method::GET, path, query);
-            let refused = resource_format(&headers(accept), &info, Forms::All).unwrap_err();
+            let refused = resource_format(&headers(accept), &info, Representations::All).unwrap_err();
             assert_eq!(refused.details.is_some(), has_details, "{accept}: {refused}");
         }
     }
@@ -347,7 +347,7 @@ mod tests {
             (partial, Ok(metadata)),
         ];
         for (accept, want) in rows {
-            assert_eq!(format_of(accept, uri, Forms::Text), want, "{accept}");
+            assert_eq!(format_of(accept, uri, Representations::Text), want, "{accept}");
         }
         assert_eq!(error_format(&headers("application/vnd.kubernetes.protobuf")), protobuf);
         let plain = format!("{partial},application/json");

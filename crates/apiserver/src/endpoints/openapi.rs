@@ -86,7 +86,7 @@ impl V2 {
 const JSON: &str = "application/json";
 
 /// A finished document.
-struct Kept {
+struct CachedDocument {
     /// Hash of what it was made of.
     hash: String,
     etag: HeaderValue,
@@ -97,7 +97,7 @@ struct Kept {
 /// Answers `/openapi`; owns the documents that were asked for.
 #[derive(Default)]
 pub(crate) struct OpenApi {
-    documents: Mutex<HashMap<String, Arc<Kept>>>,
+    documents: Mutex<HashMap<String, Arc<CachedDocument>>>,
 }
 
 impl OpenApi {
@@ -158,7 +158,7 @@ impl OpenApi {
     }
 
     /// The kept document `name`, if it is made of what `hash` stands for.
-    fn known(&self, name: &str, hash: &str) -> Option<Arc<Kept>> {
+    fn known(&self, name: &str, hash: &str) -> Option<Arc<CachedDocument>> {
         self.documents.lock().get(name).filter(|kept| kept.hash == hash).cloned()
     }
 
@@ -169,7 +169,7 @@ impl OpenApi {
         hash: String,
         media_type: &'static str,
         make: impl FnOnce() -> Vec<u8> + Send + 'static,
-    ) -> Result<Arc<Kept>, Status> {
+    ) -> Result<Arc<CachedDocument>, Status> {
         if let Some(known) = self.known(name, &hash) {
             return Ok(known);
         }
@@ -181,7 +181,7 @@ impl OpenApi {
             Ok::<_, Status>((gzipped, etag(&document)))
         });
         let (gzipped, etag) = making.await.map_err(Status::internal)??;
-        let kept = Arc::new(Kept { hash, etag, media_type, gzipped });
+        let kept = Arc::new(CachedDocument { hash, etag, media_type, gzipped });
         self.documents.lock().insert(name.to_owned(), kept.clone());
         Ok(kept)
     }
@@ -284,7 +284,7 @@ fn moved(location: &str) -> Response<Body> {
 }
 
 /// Sends a document; `named` says that the client asked for exactly this one by its hash.
-fn send(kept: &Kept, headers: &HeaderMap, named: bool) -> Response<Body> {
+fn send(kept: &CachedDocument, headers: &HeaderMap, named: bool) -> Response<Body> {
     let mut response = if not_modified(headers, &kept.etag) {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -194,7 +194,7 @@ pub(crate) fn warn<W: AsRef<str>>(response: &mut Response<Body>, warnings: &[W])
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::Pieces;
+    use crate::registry::ChunkedDocument;
     use flate2::read::GzDecoder;
     use http_body_util::BodyExt;
     use std::io::Read;
@@ -202,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn large_lists_are_compressed_when_asked() {
         let text = "abcdefgh".repeat(GZIP_BYTES_MIN / 4);
-        let mut body = Pieces::default();
+        let mut body = ChunkedDocument::default();
         body.push(text.as_bytes());
         let answer = |compress| {
             reply(Reply::document(200, Encoding::Json, body.clone()), ObjectFormat::default(), compress)
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(made.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
         let bytes = made.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes, protobuf::seal(&serde_json::from_slice(&map).unwrap()).unwrap());
-        let there = Reply::document(200, Encoding::Protobuf, Pieces::from(bytes.clone()));
+        let there = Reply::document(200, Encoding::Protobuf, ChunkedDocument::from(bytes.clone()));
         let sent = reply(there, format, Compress::No).into_body().collect().await.unwrap().to_bytes();
         assert_eq!(sent, bytes);
         let refused = status(&Status::not_found("", "pods", "p"), format);

@@ -184,7 +184,7 @@ fn own_request(call: &Call, mut stated: Value, answer: &mut Value) {
         now: Timestamp::now(),
     };
     managed::update(None, &mut stated, schema, &writer);
-    managed::unfold(&mut stated);
+    managed::parse_fields_v1(&mut stated);
     let managers = meta::metadata_mut(&mut stated).and_then(|metadata| metadata.remove("managedFields"));
     if let Some(managers) = managers {
         meta::set(answer, "managedFields", managers);

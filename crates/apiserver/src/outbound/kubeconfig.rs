@@ -110,9 +110,9 @@ impl Remote {
     /// Posts a review and reads it back with its status.
     ///
     /// # Errors
-    /// As of [`Outbound::ask`].
+    /// As of [`Outbound::post_json`].
     pub(crate) async fn review(&self, outbound: &Outbound, review: &Value) -> Result<Value, CallError> {
-        outbound.ask(&self.server, &self.path, review, LIMIT).await
+        outbound.post_json(&self.server, &self.path, review, LIMIT).await
     }
 }
 

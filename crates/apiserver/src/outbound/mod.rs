@@ -199,7 +199,7 @@ impl Outbound {
     ///
     /// # Errors
     /// Why there is none.
-    pub(crate) async fn ask_kubelet(
+    pub(crate) async fn get_from_kubelet(
         &self,
         node: &Value,
         path: &str,
@@ -261,7 +261,7 @@ impl Outbound {
     ///
     /// # Errors
     /// What went wrong, as Go's client words it.
-    pub(crate) async fn ask(
+    pub(crate) async fn post_json(
         &self,
         server: &Server,
         path: &str,
@@ -277,7 +277,7 @@ impl Outbound {
     /// Reads an object.
     ///
     /// # Errors
-    /// As of [`Outbound::ask`].
+    /// As of [`Outbound::post_json`].
     pub(crate) async fn get(&self, server: &Server, path: &str, limit: Duration) -> Result<Value, CallError> {
         self.exchange(server, Request::get(path), Bytes::new(), limit).await
     }

@@ -287,7 +287,7 @@ impl Registry {
         strategy.extend(self, Some(last), None, &mut transaction)?;
         let _turn = self.charge(row, Some(last), None, &mut transaction).await?;
         let outcome = transaction.delete(&*self.0.storage.kv, key.bytes(), expected).await?;
-        self.show(row, &outcome).await;
+        self.wait_until_cached(row, &outcome).await;
         if matches!(outcome, TxnOutcome::Committed(_)) {
             if let Some(reservation) = reservation {
                 reservation.commit();

@@ -43,14 +43,14 @@ impl Registry {
             let all = self.component_statuses().await;
             let found = all.into_iter().find(|one| one["metadata"]["name"] == name);
             let found = found.ok_or_else(|| failure::object_not_found(row, name))?;
-            return render::made(row, found, shape);
+            return render::virtual_object(row, found, shape);
         }
         let asked = call.info.list_options()?;
         options::check_list(&asked)?;
         let selection = selection::of_options(row, None, None, &asked)?;
         let mut all = self.component_statuses().await;
         all.retain(|one| selection.stored.matches_name(coracle_api::meta::name(one)));
-        render::made_list(row, &all, shape)
+        render::virtual_list(row, &all, shape)
     }
 
     async fn component_statuses(&self) -> Vec<Value> {

@@ -8,7 +8,7 @@ use coracle_api::status::Status;
 use coracle_machinery::{defaults, kinds};
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Notes, Operation};
+use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::change::ObjectPart;
 use crate::registry::fields::{self, Managers};
 use crate::registry::rights::Write;
@@ -82,14 +82,14 @@ impl Registry {
                 self.admit_new(row, call, namespace, (candidate, name), managers).await?;
             let name = meta::name(&candidate).to_owned();
             match self.store_new(row, call, namespace, candidate, reservation).await? {
-                New::Stored(body) => return Ok((body, warnings)),
-                New::Contested if contests > 0 => {
+                CreateOutcome::Stored(body) => return Ok((body, warnings)),
+                CreateOutcome::Contested if contests > 0 => {
                     contests -= 1;
                     attempts += 1;
                 }
-                New::Contested => return Err(failure::contested()),
-                New::Taken(_) if attempts > 0 => {}
-                New::Taken(existing) => return Err(taken(row, &name, existing.as_ref())),
+                CreateOutcome::Contested => return Err(failure::allocation_conflict()),
+                CreateOutcome::Taken(_) if attempts > 0 => {}
+                CreateOutcome::Taken(existing) => return Err(taken(row, &name, existing.as_ref())),
             }
         }
     }
@@ -127,7 +127,7 @@ impl Registry {
             options: &options,
             managers: &managers,
             old: None,
-            notes: Notes::default(),
+            notes: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut object).await?;
         if let Some(generated) = generated.filter(|_| meta::name(&object).is_empty()) {
@@ -185,7 +185,7 @@ impl Registry {
         namespace: &str,
         object: InternalObject,
         reservation: Option<Reservation>,
-    ) -> Result<New, Status> {
+    ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
         let strategy = strategy::of(&row.stored).strategy;
@@ -197,10 +197,10 @@ impl Registry {
         if call.dry_run {
             let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
             return Ok(match found {
-                None => New::Stored(without_version(&stored)),
-                Some(kv) => {
-                    New::Taken(row.stored.decode(&kv).ok().and_then(|(stored, _)| stored.value().ok()))
-                }
+                None => CreateOutcome::Stored(without_version(&stored)),
+                Some(kv) => CreateOutcome::Taken(
+                    row.stored.decode(&kv).ok().and_then(|(stored, _)| stored.value().ok()),
+                ),
             });
         }
         strategy.extend(self, None, Some(&object.0), &mut transaction)?;
@@ -211,18 +211,18 @@ impl Registry {
                 }
                 strategy.after_write(self, &key, Some(&object.0)).await;
                 self.0.written.put(row, &key, revision, &stored, object);
-                Ok(New::Stored(stored.with_version(revision)))
+                Ok(CreateOutcome::Stored(stored.with_version(revision)))
             }
             TxnOutcome::Conflict(None) if let Some(reservation) = &reservation => {
                 reservation.refresh(&*self.0.storage.kv).await?;
-                Ok(New::Contested)
+                Ok(CreateOutcome::Contested)
             }
-            TxnOutcome::Conflict(None) if turn.is_some() => Ok(New::Contested),
+            TxnOutcome::Conflict(None) if turn.is_some() => Ok(CreateOutcome::Contested),
             TxnOutcome::Conflict(found) => {
                 let existing = found
                     .and_then(|kv| row.stored.decode(&kv).ok())
                     .and_then(|(stored, _)| stored.value().ok());
-                Ok(New::Taken(existing))
+                Ok(CreateOutcome::Taken(existing))
             }
         }
     }
@@ -240,7 +240,7 @@ impl Registry {
         let (kv, value) = (&*self.0.storage.kv, row.stored.seal(&key, stored)?);
         if !strategy::of(&row.stored).has_ttl {
             let written = transaction.put(kv, key, expected, value, 0).await?;
-            self.show(row, &written).await;
+            self.wait_until_cached(row, &written).await;
             return Ok(written);
         }
         let lease = self.0.event_leases.lease(kv).await?;
@@ -256,7 +256,7 @@ impl Registry {
 }
 
 /// What became of a new object.
-enum New {
+enum CreateOutcome {
     /// It is there; its JSON.
     Stored(bytes::Bytes),
     /// The name is taken, by this.

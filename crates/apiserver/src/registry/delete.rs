@@ -11,7 +11,7 @@ use coracle_api::status::{Details, Status};
 use coracle_api::user::UserInfo;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Notes, Operation};
+use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::change::ATTEMPTS_MAX;
 use crate::registry::options::DeleteOptions;
 use crate::registry::read::target;
@@ -161,7 +161,7 @@ impl Registry {
         user: &UserInfo,
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
-        let mut told = options.told();
+        let mut told = options.to_value();
         if let Some(seconds) = strategy::of(&row.stored).strategy.grace_period_s(stored, options) {
             told["gracePeriodSeconds"] = seconds.into();
         }
@@ -179,7 +179,7 @@ impl Registry {
             options: &told,
             managers: &Value::Null,
             old: Some(old),
-            notes: Notes::default(),
+            notes: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut object).await?;
         self.0.admission.validate(&attributes, &object).await?;

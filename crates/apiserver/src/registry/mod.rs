@@ -72,7 +72,7 @@ use crate::storage::{Encryption, Storage, StorageError};
 use change::ObjectPart;
 
 #[cfg(test)]
-pub(crate) use reply::Pieces;
+pub(crate) use reply::ChunkedDocument;
 pub use reply::{Frames, Reply};
 
 /// What the registry must know about the cluster.

@@ -39,7 +39,7 @@ fn invalid(kind: &str, errors: Vec<FieldError>) -> Status {
 
 /// Settles what a watch begins with when it says nothing about it: without a version, or with any, with
 /// everything that exists.
-pub(super) fn settle_watch(options: &mut ListOptions) {
+pub(super) fn default_watch(options: &mut ListOptions) {
     let is_said = options.send_initial_events.is_some() || options.resource_version_match.is_some();
     if !is_said && matches!(options.resource_version.as_deref(), None | Some("0")) {
         options.send_initial_events = Some(true);
@@ -228,7 +228,7 @@ impl DeleteOptions {
     }
 
     /// The options as a `DeleteOptions` has them, for admission.
-    pub(super) fn told(&self) -> Value {
+    pub(super) fn to_value(&self) -> Value {
         let policy = self.propagation.filter(|_| self.orphans.is_none()).map(|policy| match policy {
             Propagation::Orphan => "Orphan",
             Propagation::Background => "Background",
@@ -355,7 +355,7 @@ mod tests {
         ];
         for (query, want) in rows {
             let mut options = asked(query);
-            settle_watch(&mut options);
+            default_watch(&mut options);
             assert_eq!(causes(check_watch(&options)), want, "{query}");
         }
     }
@@ -370,7 +370,7 @@ mod tests {
         ];
         for (query, want) in rows {
             let mut options = asked(query);
-            settle_watch(&mut options);
+            default_watch(&mut options);
             assert_eq!(options.send_initial_events, want, "{query}");
             assert!(check_watch(&options).is_ok(), "{query}");
         }
@@ -408,7 +408,7 @@ mod tests {
             json!({"orphanDependents": true, "preconditions": {"uid": "u"}, "dryRun": ["All"]}),
         ];
         for given in rows {
-            assert_eq!(DeleteOptions::of_body(&given).unwrap().told(), given);
+            assert_eq!(DeleteOptions::of_body(&given).unwrap().to_value(), given);
         }
     }
 

@@ -121,7 +121,7 @@ impl PatchKind {
                     FieldValidation::Strict | FieldValidation::Warn => patch::check_json(body)?,
                 };
                 let mut object = object.clone();
-                managed::unfold(&mut object);
+                managed::parse_fields_v1(&mut object);
                 Ok((patch::json(&object, body)?, told))
             }
             Self::Merge => {
@@ -138,12 +138,12 @@ impl PatchKind {
     /// What refusals of a patched object show: the object, or the patch if it is a strategic one.
     fn shown(self, object: &Value, body: &[u8], schema: &Schema) -> String {
         if self == Self::Strategic {
-            return patch::parse(body).map(|(patch, _)| patch::shown(&patch)).unwrap_or_default();
+            return patch::parse(body).map(|(patch, _)| patch::format_for_error(&patch)).unwrap_or_default();
         }
         let Ok((mut patched, _)) = self.merge(object, body, schema, FieldValidation::Ignore) else {
             return String::new();
         };
-        managed::unfold(&mut patched);
+        managed::parse_fields_v1(&mut patched);
         patched.to_string()
     }
 }

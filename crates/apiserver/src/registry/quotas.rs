@@ -67,7 +67,7 @@ impl Registry {
         if namespace.is_empty() || !self.0.charges_quotas {
             return Ok(Vec::new());
         }
-        self.0.lister.known_in("", "resourcequotas", namespace).await
+        self.0.lister.cached_in("", "resourcequotas", namespace).await
     }
 
     /// Whether objects of a namespace are counted by a quota.
@@ -96,10 +96,11 @@ impl Registry {
             let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
             let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
             let is_new = old.is_none() && row.is("", "pods");
-            if let Some(why) = new.filter(|_| is_new).and_then(|pod| quota::unstated(&value, pod)) {
+            if let Some(why) = new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
+            {
                 return Err(forbidden(row, object, &why));
             }
-            if is_too_high || !matches!(quota::settle(&value, kind, old, new, now), Ok(None)) {
+            if is_too_high || !matches!(quota::status_after_change(&value, kind, old, new, now), Ok(None)) {
                 concerned.push(quota.name().to_owned());
             }
         }
@@ -109,12 +110,12 @@ impl Registry {
         let turn = self.0.quotas.take(namespace).await;
         for name in concerned {
             let Some((revision, mut quota)) = self.stored_quota(namespace, &name).await? else { continue };
-            let status = match quota::settle(&quota, kind, old, new, now) {
+            let status = match quota::status_after_change(&quota, kind, old, new, now) {
                 Ok(status) if !is_too_high => status,
                 _ => {
                     // Boxed, since hardly any write comes here.
                     quota["status"] = Box::pin(self.count(&quota)).await?;
-                    let settled = quota::settle(&quota, kind, old, new, now);
+                    let settled = quota::status_after_change(&quota, kind, old, new, now);
                     let settled = settled.map_err(|why| forbidden(row, object, &why))?;
                     settled.or_else(|| quota.get("status").cloned())
                 }
@@ -215,7 +216,7 @@ impl Registry {
                 return Ok(());
             }
         }
-        Err(failure::contested())
+        Err(failure::allocation_conflict())
     }
 }
 

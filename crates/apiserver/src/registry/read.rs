@@ -30,11 +30,11 @@ impl Registry {
         let key = target(row, call)?;
         let object = self.0.storage.get(&row.stored, &key, at).await?;
         let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
-        render::found(row, &object, call.format.shape)
+        render::cached_object(row, &object, call.format.shape)
     }
 
     /// Waits until the cache has the write of an object, if the admission of others reads its kind.
-    pub(super) async fn show(&self, row: &Row, outcome: &TxnOutcome) {
+    pub(super) async fn wait_until_cached(&self, row: &Row, outcome: &TxnOutcome) {
         if let TxnOutcome::Committed(revision) = outcome
             && strategy::of(&row.stored).is_read_by_admission
         {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::registry::reply::{Pieces, Reply};
+use crate::registry::reply::{ChunkedDocument, Reply};
 use crate::request::{Encoding, Include, MetaVersion, ObjectFormat, Shape};
 use crate::resources::{InternalObject, Row};
 use crate::storage::Object;
@@ -54,14 +54,14 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, Status> {
 /// # Errors
 /// 500 when the object cannot be parsed.
 pub(super) fn object(row: &Row, code: u16, body: Bytes, shape: Shape) -> Result<Reply, Status> {
-    Ok(Reply::object(code, shaped(row, body, shape, true)?))
+    Ok(Reply::object(code, encode_as(row, body, shape, true)?))
 }
 
 /// An answer with one object of a cache.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn found(row: &Row, object: &Arc<Object>, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn cached_object(row: &Row, object: &Arc<Object>, shape: Shape) -> Result<Reply, Status> {
     match shape {
         Shape::Object => Ok(Reply::object(200, row.served(object)?.body())),
         _ => self::object(row, 200, object.body(), shape),
@@ -101,7 +101,7 @@ pub(super) fn value(code: u16, value: &Value) -> Result<Reply, Status> {
 ///
 /// # Errors
 /// 500 when it cannot be written, which does not happen.
-pub(super) fn made(row: &Row, mut object: Value, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_object(row: &Row, mut object: Value, shape: Shape) -> Result<Reply, Status> {
     coracle_api::meta::set_type(&mut object, &row.api_version, &row.resource.kind);
     let shown = match shape {
         Shape::Object => object,
@@ -111,11 +111,11 @@ pub(super) fn made(row: &Row, mut object: Value, shape: Shape) -> Result<Reply, 
     value(200, &shown)
 }
 
-/// As [`made`], for a list.
+/// As [`virtual_object`], for a list.
 ///
 /// # Errors
 /// 500 when it cannot be written, which does not happen.
-pub(super) fn made_list(row: &Row, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_list(row: &Row, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
     let (kind, api_version, items) = match shape {
         Shape::Object => (&*row.resource.list_kind, row.api_version.as_str(), json!(objects)),
         Shape::Metadata { version } => {
@@ -134,7 +134,7 @@ pub(super) fn made_list(row: &Row, objects: &[Value], shape: Shape) -> Result<Re
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn shaped(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Result<Bytes, Status> {
+pub(super) fn encode_as(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Result<Bytes, Status> {
     match shape {
         Shape::Object => return row.served_json(body),
         Shape::Metadata { version } => return Ok(partial_json(&body, version)?.into()),
@@ -189,7 +189,7 @@ fn table_with_metadata<'a>(
     Ok(serde_json::to_vec(&table).map_err(Status::internal)?.into())
 }
 
-/// As [`shaped`], not written down yet.
+/// As [`encode_as`], not written down yet.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
@@ -228,14 +228,14 @@ fn protobuf_list(
     objects: &[Arc<Object>],
     meta: &ListMeta,
     shape: Shape,
-) -> Result<Pieces, Status> {
+) -> Result<ChunkedDocument, Status> {
     let (api_version, kind) = match shape {
         Shape::Metadata { version } => (version.api_version(), "PartialObjectMetadataList"),
         // A Table is never negotiated as protobuf.
         Shape::Object | Shape::Table { .. } => (row.api_version.as_str(), &*row.resource.list_kind),
     };
     let list = protobuf::List::of_kind(api_version, kind).map_err(Status::internal)?;
-    let mut out = Pieces::with_capacity(objects.iter().map(|object| object.json().len()).sum());
+    let mut out = ChunkedDocument::with_capacity(objects.iter().map(|object| object.json().len()).sum());
     let mut item = Vec::new();
     let objects = if shape == Shape::Object { row.served_all(objects)? } else { Cow::Borrowed(objects) };
     for object in &*objects {
@@ -250,11 +250,16 @@ fn protobuf_list(
     Ok(out)
 }
 
-fn json_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta, shape: Shape) -> Result<Pieces, Status> {
+fn json_list(
+    row: &Row,
+    objects: &[Arc<Object>],
+    meta: &ListMeta,
+    shape: Shape,
+) -> Result<ChunkedDocument, Status> {
     match shape {
         Shape::Object => objects_list(row, objects, meta),
         Shape::Metadata { version } => {
-            let mut out = Pieces::with_capacity(objects.len() * 256);
+            let mut out = ChunkedDocument::with_capacity(objects.len() * 256);
             open_list(&mut out, "PartialObjectMetadataList", version.api_version(), meta);
             if objects.is_empty() {
                 // Unlike lists of objects, it has nothing where there is none.
@@ -287,9 +292,9 @@ fn json_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta, shape: Shape) 
 
 /// Joins the prepared bytes of objects. Items of built-in lists leave kind and apiVersion
 /// out, those of custom ones do not: as kube-apiserver writes them.
-fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<Pieces, Status> {
+fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<ChunkedDocument, Status> {
     let bytes: usize = objects.iter().map(|object| object.json().len()).sum();
-    let mut out = Pieces::with_capacity(bytes + 256);
+    let mut out = ChunkedDocument::with_capacity(bytes + 256);
     let mut meta = meta.clone();
     if row.is_custom() {
         // Lists of custom objects say so even where nothing follows.
@@ -313,7 +318,7 @@ fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<P
 }
 
 /// Writes a list up to its items.
-fn open_list(out: &mut Pieces, kind: &str, api_version: &str, meta: &ListMeta) {
+fn open_list(out: &mut ChunkedDocument, kind: &str, api_version: &str, meta: &ListMeta) {
     let mut head = Vec::with_capacity(160);
     head.extend_from_slice(b"{\"kind\":");
     write_json(kind, &mut head);
@@ -415,7 +420,7 @@ pub(super) fn event(kind: &str, object: &Value, encoding: Encoding) -> Result<By
 }
 
 /// The object of a bookmark: nothing but the kind and the revision reached, in a Table as its one
-/// row. `columns` is as for [`shaped`].
+/// row. `columns` is as for [`encode_as`].
 ///
 /// # Errors
 /// 500 when there is no way to the form that clients see, which does not happen.

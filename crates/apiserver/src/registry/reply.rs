@@ -24,7 +24,7 @@ pub enum Reply {
         /// What the body is in: JSON, or protobuf when that was negotiated.
         encoding: Encoding,
         /// The document.
-        body: Pieces,
+        body: ChunkedDocument,
         /// Texts for `Warning: 299` headers.
         warnings: Vec<String>,
     },
@@ -41,12 +41,12 @@ impl Reply {
     /// An answer of one JSON document without warnings.
     #[must_use]
     pub fn object(code: u16, body: Bytes) -> Self {
-        Self::document(code, Encoding::Json, Pieces::from(body))
+        Self::document(code, Encoding::Json, ChunkedDocument::from(body))
     }
 
     /// An answer of one document without warnings.
     #[must_use]
-    pub fn document(code: u16, encoding: Encoding, body: Pieces) -> Self {
+    pub fn document(code: u16, encoding: Encoding, body: ChunkedDocument) -> Self {
         Self::Object { code, encoding, body, warnings: Vec::new() }
     }
 
@@ -62,12 +62,12 @@ impl Reply {
 
 /// A document in a few pieces, so that long lists need no single allocation.
 #[derive(Debug, Clone, Default)]
-pub struct Pieces {
+pub struct ChunkedDocument {
     done: Vec<Bytes>,
     open: BytesMut,
 }
 
-impl Pieces {
+impl ChunkedDocument {
     /// Room for about `bytes`.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
@@ -118,7 +118,7 @@ impl Pieces {
     }
 }
 
-impl From<Bytes> for Pieces {
+impl From<Bytes> for ChunkedDocument {
     fn from(bytes: Bytes) -> Self {
         Self { done: vec![bytes], open: BytesMut::new() }
     }

@@ -33,7 +33,7 @@ impl Registry {
         }
         let mut tries = 1;
         self.refresh_keys(Timestamp::now()).await;
-        while let Some(why) = self.0.encryption.trouble() {
+        while let Some(why) = self.0.encryption.health_error() {
             if tries == FIRST_TRIES {
                 return Err(StartError::Keys { why });
             }
@@ -49,7 +49,7 @@ impl Registry {
                 if registry.refresh_keys(Timestamp::now()).await {
                     registry.seal_anew().await;
                 }
-                if let Some(why) = registry.0.encryption.trouble() {
+                if let Some(why) = registry.0.encryption.health_error() {
                     tracing::warn!(why, "the keys of encryption at rest may be out of date");
                 }
             }

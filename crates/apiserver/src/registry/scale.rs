@@ -19,7 +19,7 @@ use crate::registry::patch::{PatchKind, is_apply};
 use crate::registry::read::{namespace_of, target};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::{Call, Verb};
-use crate::resources::custom::{at, shown};
+use crate::resources::custom::{at, json_path};
 use crate::resources::{Row, SCALE, ScalePaths, ServedObject, failure};
 use crate::storage::VersionMatch;
 
@@ -84,7 +84,7 @@ impl ObjectUpdate for SetScale<'_> {
             && let Some(replicas) =
                 wanted.pointer("/spec/replicas").and_then(Value::as_i64).filter(|n| *n < 0)
         {
-            let path = shown(&paths.spec_replicas);
+            let path = json_path(&paths.spec_replicas);
             let error = FieldError::invalid(path, replicas, "should be a non-negative integer");
             return Err(Status::invalid(
                 &self.row.resource.group,
@@ -124,7 +124,7 @@ impl Registry {
             let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
             let object = row.decode(object.json())?;
             if let Some(paths) = paths(row).filter(|paths| at(&object, &paths.spec_replicas).is_none()) {
-                let path = shown(&paths.spec_replicas);
+                let path = json_path(&paths.spec_replicas);
                 return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
             }
             return render::scale(row, &scale_of(row, &object), call.format.shape);

@@ -6,7 +6,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use serde_json::Value;
 
-use crate::admission::{Attributes, Notes, Operation};
+use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::{Registry, bodies};
 use crate::request::{Call, RequestInfo};
 use crate::resources::{Row, failure};
@@ -36,7 +36,7 @@ impl Registry {
             options: &Value::Null,
             managers: &Value::Null,
             old: None,
-            notes: Notes::default(),
+            notes: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut options.clone()).await?;
         self.0.admission.validate(&attributes, options).await
@@ -82,6 +82,6 @@ pub(super) fn posted_attributes<'a>(
         options,
         managers: &Value::Null,
         old: None,
-        notes: Notes::default(),
+        notes: AdmissionOutput::default(),
     }
 }

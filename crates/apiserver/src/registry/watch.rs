@@ -51,7 +51,7 @@ impl Registry {
     /// A watch of a collection or of one object.
     pub(super) async fn watch(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
         let mut options = call.info.list_options()?;
-        options::settle_watch(&mut options);
+        options::default_watch(&mut options);
         options::check_watch(&options)?;
         if !row.resource.is_stored() {
             return Err(Status::method_unknown());
@@ -427,7 +427,7 @@ impl Watch {
             render::shaped_value(row, &body, shape, columns)
                 .and_then(|object| render::event(change.as_str(), &object, Encoding::Protobuf))
         } else {
-            render::shaped(row, body, shape, columns).map(|body| frame_of(change, &body))
+            render::encode_as(row, body, shape, columns).map(|body| frame_of(change, &body))
         };
         frame.unwrap_or_else(|status| self.last_frame(&status))
     }

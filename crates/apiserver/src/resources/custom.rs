@@ -49,11 +49,11 @@ impl ScalePaths {
                 }
                 Some(_) => continue,
             };
-            errors.push(FieldError::invalid(shown(path), value.as_i64().unwrap_or_default(), why));
+            errors.push(FieldError::invalid(json_path(path), value.as_i64().unwrap_or_default(), why));
         }
         if let Some(value) = changed(&self.label_selector).filter(|value| !value.is_string()) {
             let why = misread(&self.label_selector, value, "string");
-            errors.push(FieldError::invalid(shown(&self.label_selector), "", why));
+            errors.push(FieldError::invalid(json_path(&self.label_selector), "", why));
         }
         errors
     }
@@ -68,7 +68,7 @@ pub(crate) fn at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Value> {
 }
 
 /// A path as definitions write it.
-pub(crate) fn shown(path: &[String]) -> String {
+pub(crate) fn json_path(path: &[String]) -> String {
     format!(".{}", path.join("."))
 }
 
@@ -82,7 +82,7 @@ fn misread(path: &[String], value: &Value, wanted: &str) -> String {
         Value::Array(_) => "[]interface {}",
         Value::Object(_) => "map[string]interface {}",
     };
-    format!("{} accessor error: {value} is of the type {is}, expected {wanted}", shown(path))
+    format!("{} accessor error: {value} is of the type {is}, expected {wanted}", json_path(path))
 }
 
 /// Warns of new finalizers that others may take for their own.

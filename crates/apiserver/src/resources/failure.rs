@@ -44,7 +44,7 @@ pub(crate) fn other_uid(row: &Row, part: &str, name: &str, wanted: &str, found: 
 }
 
 /// 409 for a Service whose addresses or ports other masters kept taking.
-pub(crate) fn contested() -> Status {
+pub(crate) fn allocation_conflict() -> Status {
     Status::failure(
         409,
         "Conflict",

@@ -21,7 +21,7 @@ use crate::resources::recent::RecentFacts;
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{Row, SelectableFields, outline};
 use crate::storage::envelope::{Stored, write_type};
-use crate::storage::{Codec, Encryption, EnvelopeError, Facts, Keyring, key};
+use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
 /// Version of the built-in schemas that is written beside objects. Raise it when a default
 /// is added that older objects must get when they are read.
@@ -153,7 +153,7 @@ impl StoredKind {
     /// Writes an object down for the store.
     pub(crate) fn encode(&self, value: &Value) -> Stored {
         let stored = Stored::from_value(value, self.schema_version);
-        self.recent.put(&stored.json, || self.facts(value));
+        self.recent.put(&stored.json, || self.attributes(value));
         stored
     }
 
@@ -162,7 +162,7 @@ impl StoredKind {
         json.starts_with(&self.head)
     }
 
-    fn facts(&self, object: &Value) -> Facts {
+    fn attributes(&self, object: &Value) -> SelectionAttributes {
         let mut fields: Vec<(Cow<'static, str>, String)> = self
             .rules
             .selectable_fields(object)
@@ -170,7 +170,7 @@ impl StoredKind {
             .map(|(name, value)| (Cow::Borrowed(name), value))
             .collect();
         fields.extend(self.custom_fields.values(object));
-        Facts::new(meta::labels(object), fields)
+        SelectionAttributes::new(meta::labels(object), fields)
     }
 }
 
@@ -189,20 +189,20 @@ impl Codec for StoredKind {
     ///
     /// # Errors
     /// [`EnvelopeError`].
-    fn decode(&self, kv: &KeyValue) -> Result<(Stored, Facts), EnvelopeError> {
+    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError> {
         let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key)?;
         let is_current = self.is_current(&stored.json);
         if !is_current && !self.is_renamed {
-            let facts = self.facts(&stored.value()?);
-            return Ok((stored, facts));
+            let attributes = self.attributes(&stored.value()?);
+            return Ok((stored, attributes));
         }
         if is_current && stored.schema_version == self.schema_version {
-            if let Some(facts) = self.recent.take(&stored.json) {
-                return Ok((stored, facts));
+            if let Some(attributes) = self.recent.take(&stored.json) {
+                return Ok((stored, attributes));
             }
             let seen = outline::read(&stored.json, self.field_names, &self.custom_fields);
-            let facts = self.facts(&seen.map_err(|e| EnvelopeError::Json(e.to_string()))?);
-            return Ok((stored, facts));
+            let attributes = self.attributes(&seen.map_err(|e| EnvelopeError::Json(e.to_string()))?);
+            return Ok((stored, attributes));
         }
         let mut object = stored.value()?;
         if let Ok(schema) = self.schema.get() {
@@ -213,8 +213,8 @@ impl Codec for StoredKind {
             defaults::apply(&mut object, schema);
         }
         self.rules.default(&mut object);
-        let facts = self.facts(&object);
-        Ok((Stored::from_value(&object, self.schema_version), facts))
+        let attributes = self.attributes(&object);
+        Ok((Stored::from_value(&object, self.schema_version), attributes))
     }
 }
 

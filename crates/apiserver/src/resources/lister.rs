@@ -79,7 +79,7 @@ impl Lister {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn known_in(
+    pub(crate) async fn cached_in(
         &self,
         group: &str,
         plural: &str,

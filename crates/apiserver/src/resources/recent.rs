@@ -1,7 +1,7 @@
 //! What selectors look at in objects that were written here a moment ago.
 //!
 //! Every write comes back from the store to feed the watch cache, as JSON. Whoever wrote the object had
-//! it in hand, so its [`Facts`] are kept until then: only what other masters write is read again.
+//! it in hand, so its [`SelectionAttributes`] are kept until then: only what other masters write is read again.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::storage::Facts;
+use crate::storage::SelectionAttributes;
 
 /// Objects of a kind that are remembered: about as many writes as are under way at once.
 const OBJECTS_MAX: usize = 256;
@@ -20,29 +20,29 @@ const OBJECT_BYTES_MAX: usize = 16 * 1024;
 #[derive(Default)]
 pub(super) struct RecentFacts {
     wanted: AtomicBool,
-    all: Mutex<VecDeque<(Bytes, Facts)>>,
+    all: Mutex<VecDeque<(Bytes, SelectionAttributes)>>,
 }
 
 impl RecentFacts {
     /// Remembers the facts of an object by its JSON.
-    pub(super) fn put(&self, json: &Bytes, facts: impl FnOnce() -> Facts) {
+    pub(super) fn put(&self, json: &Bytes, attributes: impl FnOnce() -> SelectionAttributes) {
         if json.len() > OBJECT_BYTES_MAX || !self.wanted.load(Ordering::Relaxed) {
             return;
         }
-        let facts = facts();
+        let attributes = attributes();
         let mut all = self.all.lock();
         if all.len() == OBJECTS_MAX {
             all.pop_front();
         }
-        all.push_back((json.clone(), facts));
+        all.push_back((json.clone(), attributes));
     }
 
     /// The facts of the object with this JSON, which are forgotten.
-    pub(super) fn take(&self, json: &Bytes) -> Option<Facts> {
+    pub(super) fn take(&self, json: &Bytes) -> Option<SelectionAttributes> {
         self.wanted.store(true, Ordering::Relaxed);
         let mut all = self.all.lock();
         let at = all.iter().position(|(known, _)| known == json)?;
-        all.remove(at).map(|(_, facts)| facts)
+        all.remove(at).map(|(_, attributes)| attributes)
     }
 }
 
@@ -54,13 +54,13 @@ mod tests {
     fn the_last_writes_are_known_once() {
         let recent = RecentFacts::default();
         let json = |n: usize| Bytes::from(format!("{{\"n\":{n}}}"));
-        let facts = |n: usize| Facts::new(None, vec![("n".into(), n.to_string())]);
+        let attributes = |n: usize| SelectionAttributes::new(None, vec![("n".into(), n.to_string())]);
         recent.put(&json(0), || panic!("nobody has asked"));
         assert_eq!(recent.take(&json(0)), None);
-        (0..=OBJECTS_MAX).for_each(|n| recent.put(&json(n), || facts(n)));
+        (0..=OBJECTS_MAX).for_each(|n| recent.put(&json(n), || attributes(n)));
         recent.put(&Bytes::from(vec![b' '; OBJECT_BYTES_MAX + 1]), || panic!("too large to be kept"));
         assert_eq!(recent.take(&json(0)), None);
-        assert_eq!(recent.take(&json(7)), Some(facts(7)));
+        assert_eq!(recent.take(&json(7)), Some(attributes(7)));
         assert_eq!(recent.take(&json(7)), None);
     }
 }

@@ -194,7 +194,9 @@ impl Row {
     /// When it cannot be converted.
     pub(crate) fn to_internal(&self, object: ServedObject) -> Result<InternalObject, Status> {
         match &self.version {
-            Some(version) if !self.is_custom() => version.conversion().store(object.0).map(InternalObject),
+            Some(version) if !self.is_custom() => {
+                version.conversion().to_stored(object.0).map(InternalObject)
+            }
             _ => Ok(InternalObject(object.0)),
         }
     }
@@ -205,7 +207,7 @@ impl Row {
     /// When the object cannot be converted.
     pub(crate) fn to_served(&self, object: InternalObject) -> Result<ServedObject, Status> {
         match &self.version {
-            Some(version) if !self.is_custom() => version.conversion().show(object.0).map(ServedObject),
+            Some(version) if !self.is_custom() => version.conversion().to_served(object.0).map(ServedObject),
             _ => Ok(ServedObject(object.0)),
         }
     }
@@ -241,11 +243,11 @@ impl Row {
             return Ok(ServedObject(object));
         }
         let stored = match &from.version {
-            Some(version) if !is_stored => version.conversion().store(object)?,
+            Some(version) if !is_stored => version.conversion().to_stored(object)?,
             _ => object,
         };
         match &self.version {
-            Some(version) => version.conversion().show(stored).map(ServedObject),
+            Some(version) => version.conversion().to_served(stored).map(ServedObject),
             None => Ok(ServedObject(stored)),
         }
     }
@@ -262,7 +264,7 @@ impl Row {
     pub(crate) fn decode(&self, json: &[u8]) -> Result<InternalObject, Status> {
         let stored: Value = serde_json::from_slice(json).map_err(Status::internal)?;
         match &self.version {
-            Some(version) if self.is_custom() => version.conversion().show(stored).map(InternalObject),
+            Some(version) if self.is_custom() => version.conversion().to_served(stored).map(InternalObject),
             _ => Ok(InternalObject(stored)),
         }
     }
@@ -278,8 +280,8 @@ impl Row {
         };
         // No conversion changes the managers. As text they can be compared with those of what is written.
         let managers = stored.pointer("/metadata/managedFields").cloned().unwrap_or_default();
-        managed::unfold(&mut stored);
-        let mut served = version.conversion().show(stored)?;
+        managed::parse_fields_v1(&mut stored);
+        let mut served = version.conversion().to_served(stored)?;
         meta::set(&mut served, "managedFields", managers);
         Ok(InternalObject(served))
     }
@@ -292,8 +294,8 @@ impl Row {
         match &self.version {
             Some(version) if self.is_custom() => {
                 let mut served = object.0.clone();
-                managed::unfold(&mut served);
-                Ok(self.stored.encode(&version.conversion().store(served)?))
+                managed::parse_fields_v1(&mut served);
+                Ok(self.stored.encode(&version.conversion().to_stored(served)?))
             }
             _ => Ok(self.stored.encode(object)),
         }
@@ -306,7 +308,7 @@ impl Row {
     pub(crate) fn served_json(&self, body: Bytes) -> Result<Bytes, Status> {
         let Some(version) = &self.version else { return Ok(body) };
         let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
-        let served = version.conversion().show(stored)?;
+        let served = version.conversion().to_served(stored)?;
         Ok(serde_json::to_vec(&served).map_err(Status::internal)?.into())
     }
 

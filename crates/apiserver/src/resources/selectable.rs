@@ -7,7 +7,7 @@ use coracle_api::meta::{self, text};
 use serde_json::Value;
 
 use crate::resources::custom::at;
-use crate::storage::Facts;
+use crate::storage::SelectionAttributes;
 
 /// The selectable fields of one version: the names that selectors have for them, and their paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,8 +44,8 @@ impl SelectableFields {
     }
 
     /// What selectors look at in an object of the version.
-    pub(crate) fn facts(&self, object: &Value) -> Facts {
-        Facts::new(meta::labels(object), self.values(object).collect())
+    pub(crate) fn attributes(&self, object: &Value) -> SelectionAttributes {
+        SelectionAttributes::new(meta::labels(object), self.values(object).collect())
     }
 }
 
@@ -60,12 +60,13 @@ mod tests {
         let paths = paths.map(|path| json!({"jsonPath": path}));
         let fields = SelectableFields::of_version(&json!({"selectableFields": paths}));
         assert_eq!(fields.names().collect::<Vec<_>>(), ["host", "spec.port", "spec.on", "spec.none.deep"]);
-        let facts = fields.facts(&json!({"host": "a", "spec": {"port": 80, "on": false, "none": null}}));
+        let attributes =
+            fields.attributes(&json!({"host": "a", "spec": {"port": 80, "on": false, "none": null}}));
         let rows = [("host", "a"), ("spec.port", "80"), ("spec.on", "false"), ("spec.none.deep", "")];
         for (name, value) in rows {
-            assert_eq!(facts.field(name), Some(value), "{name}");
+            assert_eq!(attributes.field(name), Some(value), "{name}");
         }
-        assert_eq!(facts.field("spec"), None);
+        assert_eq!(attributes.field("spec"), None);
         assert!(fields.is_within("spec") && !fields.is_within("port"));
         assert_eq!(SelectableFields::of_version(&json!({})), SelectableFields::default());
     }

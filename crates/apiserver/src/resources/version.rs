@@ -96,11 +96,11 @@ impl Version {
             let (batch, rest) = objects.split_at(count);
             let stored: Result<_, _> =
                 batch.iter().map(|object| serde_json::from_slice(object.json())).collect();
-            let shown = self.conversion.show_all(stored.map_err(Status::internal)?)?;
+            let shown = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
             for (object, shown) in batch.iter().zip(&shown) {
                 let (tail, change) = (object.tail().clone(), object.announced_as());
-                let (json, facts) = (Stored::from_value(shown, 0), self.fields.facts(shown));
-                let served = Arc::new(Object::new(tail, change, &json, object.revision, facts));
+                let (json, attributes) = (Stored::from_value(shown, 0), self.fields.attributes(shown));
+                let served = Arc::new(Object::new(tail, change, &json, object.revision, attributes));
                 self.cache.lock().keep(key_of(object), served.clone());
                 made.push(served);
             }
@@ -126,7 +126,7 @@ fn key_of(object: &Object) -> Key {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{EventType, Facts};
+    use crate::storage::{EventType, SelectionAttributes};
     use coracle_machinery::convert;
     use serde_json::{Value, json};
 
@@ -134,7 +134,13 @@ mod tests {
         let event = json!({"kind": "Event", "apiVersion": "v1", "metadata": {"name": name},
             "message": "m".repeat(bytes)});
         let stored = Stored::from_value(&event, 1);
-        Arc::new(Object::new(name.into(), EventType::Added, &stored, revision, Facts::default()))
+        Arc::new(Object::new(
+            name.into(),
+            EventType::Added,
+            &stored,
+            revision,
+            SelectionAttributes::default(),
+        ))
     }
 
     #[test]

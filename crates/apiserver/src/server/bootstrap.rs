@@ -74,11 +74,11 @@ pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters)
     let rest = objects::priority_classes()
         .into_iter()
         .chain(objects::extension_authentication(config))
-        .chain(policy::wanted())
-        .chain(flow_control::wanted())
+        .chain(policy::desired_objects())
+        .chain(flow_control::desired_objects())
         .chain([api_service::service(config.service_cidr)])
         .chain(api_service::endpoints(masters))
-        .chain([service_range::wanted(config.service_cidr)]);
+        .chain([service_range::desired_objects(config.service_cidr)]);
     let rest = try_join_all(rest.map(|wanted| ensure(registry, wanted)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;

@@ -23,7 +23,7 @@ pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
 pub use crate::registry::EVENT_TTL_S;
-pub use crate::server::router::{Access, Backend, Proof};
+pub use crate::server::router::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
 
 /// A path beside the Kubernetes API that the program around this server answers.

@@ -24,7 +24,7 @@ use crate::loopback::{self, ResourcePath};
 use crate::registry::{Frames, Registry};
 
 pub(crate) use queue::Seat;
-use queue::{Full, PriorityLevelQueue};
+use queue::{PriorityLevelQueue, QueueFull};
 
 /// What a client that was refused for load is told to wait, in seconds.
 const RETRY_AFTER_S: u32 = 1;
@@ -72,7 +72,7 @@ impl FlowControl {
             Ok(queue::Entry::Wait(turn)) => {
                 tokio::time::timeout(self.wait_max, turn).await.ok().and_then(Result::ok)
             }
-            Err(Full) => None,
+            Err(QueueFull) => None,
         };
         let refused =
             || Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_S);

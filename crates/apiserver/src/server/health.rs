@@ -188,7 +188,7 @@ async fn passes(check: Check, sources: &Sources<'_>) -> bool {
         Check::Store => {
             tokio::time::timeout(STORE_TIMEOUT, sources.kv.status()).await.is_ok_and(|status| status.is_ok())
         }
-        Check::Keys => sources.encryption.trouble().is_none(),
+        Check::Keys => sources.encryption.health_error().is_none(),
         Check::Caches => state.registry.load(Ordering::Acquire),
         Check::Roles => state.bootstrap.load(Ordering::Acquire) && *state.ready.borrow(),
         Check::Shutdown => !state.stopping.is_cancelled(),

@@ -40,14 +40,14 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tower::Service;
 
 use crate::aggregator::Aggregation;
-use crate::audit::{self, Audit, Ending, Record, Stage};
+use crate::audit::{self, Audit, PendingCompletion, Record, Stage};
 use crate::authentication::{Authenticator, SettingsError, Tokens};
 use crate::authorization::{Authorizer, attributes};
 use crate::endpoints::discovery::Discovery;
 use crate::endpoints::openapi::OpenApi;
 use crate::endpoints::virtual_resources::VirtualResources;
 use crate::endpoints::{negotiate, respond};
-use crate::metrics::{Metrics, RequestLabels, Running};
+use crate::metrics::{GaugeGuard, Metrics, RequestLabels};
 use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
 use crate::server::config::{Config, Mount};
@@ -64,14 +64,14 @@ const REASON: &str = "authorization.k8s.io/reason";
 /// The part of its time that a request may spend waiting for a place (kube-apiserver's figure).
 const WAIT_PART: u32 = 4;
 
-pub use frontend::{Backend, Proof};
+pub use frontend::{AuthenticationMethod, Backend};
 pub use mount::Access;
 
 /// The API as a `tower::Service`; clones share everything.
 ///
 /// A request with a [`UserInfo`] extension is that user's; see [`crate::Handle::router`].
 #[derive(Clone)]
-pub struct Router(Arc<Front>, Door);
+pub struct Router(Arc<HandlerChain>, Door);
 
 /// Which requests are let in.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ enum Door {
 }
 
 /// What all requests share.
-pub(crate) struct Front {
+pub(crate) struct HandlerChain {
     started: Timestamp,
     config: Arc<Config>,
     registry: Registry,
@@ -115,7 +115,7 @@ impl Router {
         let tokens = Tokens::new(signer, verifier, registry.clone());
         let authenticator = Arc::new(Authenticator::new(&config.authentication, tokens, &registry)?);
         let virtual_resources = VirtualResources::new(registry.clone(), authenticator.clone());
-        let front = Front {
+        let chain = HandlerChain {
             started: Timestamp::now(),
             metrics: Metrics::new(registry.decisions()),
             flow: FlowControl::new(
@@ -135,7 +135,7 @@ impl Router {
             virtual_resources,
             audit,
         };
-        Ok(Self(Arc::new(front), Door::All))
+        Ok(Self(Arc::new(chain), Door::All))
     }
 
     /// Whether the certificate of a connection is bound to a Node that is known to be deleted.
@@ -177,11 +177,11 @@ impl Service<Request<Body>> for Router {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let front = self.0.clone();
-        if self.1 == Door::Mount && front.mount(request.uri().path()).is_none() {
+        let chain = self.0.clone();
+        if self.1 == Door::Mount && chain.mount(request.uri().path()).is_none() {
             return Box::pin(std::future::ready(Ok(respond::page_not_found())));
         }
-        Box::pin(crate::clock::scope(front.config.clock.clone(), front.answer(request)).map(Ok))
+        Box::pin(crate::clock::scope(chain.config.clock.clone(), chain.answer(request)).map(Ok))
     }
 }
 
@@ -195,7 +195,7 @@ fn is_stream(info: &RequestInfo) -> bool {
             ))
 }
 
-impl Front {
+impl HandlerChain {
     async fn answer(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
@@ -291,7 +291,7 @@ impl Front {
             let response = self.dispatch_limited(parts, info, user, body).await?;
             let recorded = record.map(|record| record.until_end(response.status()));
             let response = self.until_stopped(response, (running, recorded));
-            return Ok(websocket::carry(parts, info, response).await);
+            return Ok(websocket::upgrade_if_requested(parts, info, response).await);
         }
         let _seat = self.acquire_seat(&user, info).await?;
         let _running = self.metrics.start(info.verb.is_write());
@@ -334,7 +334,7 @@ impl Front {
         outcome
     }
 
-    /// As [`Front::authorize`], for the request itself: the outcome is written down.
+    /// As [`HandlerChain::authorize`], for the request itself: the outcome is written down.
     async fn authorize_request(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
         let outcome = self.authorize(user, info).await;
         audit::annotate(DECISION, || if outcome.is_ok() { "allow" } else { "forbid" }.to_owned());
@@ -352,7 +352,11 @@ impl Front {
     }
 
     /// Ends a streamed body when the server stops, and counts it until then.
-    fn until_stopped(&self, response: Response<Body>, running: (Running, Option<Ending>)) -> Response<Body> {
+    fn until_stopped(
+        &self,
+        response: Response<Body>,
+        running: (GaugeGuard, Option<PendingCompletion>),
+    ) -> Response<Body> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return response;
         }
@@ -402,7 +406,7 @@ impl Front {
 struct UntilStopped {
     body: Body,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
-    _counted: (Running, Option<Ending>),
+    _counted: (GaugeGuard, Option<PendingCompletion>),
 }
 
 impl http_body::Body for UntilStopped {

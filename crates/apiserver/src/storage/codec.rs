@@ -2,7 +2,7 @@
 
 use coracle_store::KeyValue;
 
-use crate::storage::cache::Facts;
+use crate::storage::cache::SelectionAttributes;
 use crate::storage::envelope::{EnvelopeError, Stored};
 
 /// The objects of one kind, as storage sees them.
@@ -17,5 +17,5 @@ pub(crate) trait Codec: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`EnvelopeError`] when it cannot be read.
-    fn decode(&self, kv: &KeyValue) -> Result<(Stored, Facts), EnvelopeError>;
+    fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError>;
 }

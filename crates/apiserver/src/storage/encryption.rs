@@ -159,12 +159,12 @@ impl Encryption {
     }
 
     /// What is wrong with a key management service, if anything.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        self.services.iter().find_map(|service| service.trouble())
+    pub(crate) fn health_error(&self) -> Option<String> {
+        self.services.iter().find_map(|service| service.health_error())
     }
 
     /// Asks the key management services for their keys; answers whether another key writes now. Where
-    /// one of them is in [`Encryption::trouble`], the keys that were known stay.
+    /// one of them is in [`Encryption::health_error`], the keys that were known stay.
     pub(crate) async fn refresh(&self, kv: &dyn Kv, now: Timestamp) -> bool {
         let answers = self.services.iter().map(|service| service.refresh(kv, now));
         futures::future::join_all(answers).await.contains(&true)

@@ -25,12 +25,12 @@ impl SelectionPredicate {
 
     /// Whether the selectors match an object of its place.
     pub(crate) fn matches(&self, object: &Object) -> bool {
-        (self.labels.is_everything() || self.labels.matches_with(|key| object.facts.label(key)))
+        (self.labels.is_everything() || self.labels.matches_with(|key| object.attributes.label(key)))
             && (self.fields.is_everything()
                 || self.fields.matches_with(|field| match field {
                     "metadata.name" => Some(object.name()),
                     "metadata.namespace" => Some(object.namespace()),
-                    field => object.facts.field(field),
+                    field => object.attributes.field(field),
                 }))
     }
 

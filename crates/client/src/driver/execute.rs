@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_plan::action::{
-    Action, Kind, Narration, Patch, Propagation, Severity, Target, Write, WrittenPart,
+    Action, Kind, OutcomeEvents, Patch, Propagation, Severity, Target, Write, WrittenPart,
 };
 use futures::future::join_all;
 use http::{Method, Request};
@@ -190,7 +190,9 @@ impl Executor {
 
     async fn write(&self, mut write: Write) -> Result<Option<Pending>, Failure> {
         let story = match &mut write {
-            Write::Create { narration, .. } | Write::Delete { narration, .. } => narration.take(),
+            Write::Create { outcome_events, .. } | Write::Delete { outcome_events, .. } => {
+                outcome_events.take()
+            }
             _ => None,
         };
         let request = request(&write);
@@ -228,7 +230,7 @@ impl Executor {
         }
     }
 
-    fn tell(&self, story: Option<&Narration>, error: Option<&str>, name: &str) {
+    fn tell(&self, story: Option<&OutcomeEvents>, error: Option<&str>, name: &str) {
         let Some(story) = story else { return };
         let (kind, (reason, text), rest) = match error {
             None => (Type::Normal, story.done, name),

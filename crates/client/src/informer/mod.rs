@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-pub use raw::Outline;
+pub use raw::OwnershipMetadata;
 use raw::RawObject;
 use store::{Filter, Store, decode, typed};
 pub use subscription::{Change, Subscription};
@@ -324,7 +324,7 @@ impl<K: Object> Informer<K> {
         &self.resource
     }
 
-    fn all_typed(&self, held: Vec<store::Held>) -> Vec<Arc<K>> {
+    fn all_typed(&self, held: Vec<store::ErasedObject>) -> Vec<Arc<K>> {
         held.into_iter().filter_map(|held| typed(held, &self.shown)).collect()
     }
 }

@@ -19,7 +19,7 @@ const OBJECT_BYTES: usize = 4096;
 
 /// An object of any kind: the part of its metadata that `T` calls for, and what is kept of the rest.
 #[derive(Clone, Debug)]
-pub struct Watched<T> {
+pub struct WatchedObject<T> {
     /// Name, namespace, uid and resourceVersion, and what `T` calls for.
     pub metadata: ObjectMeta,
     /// The rest.
@@ -27,11 +27,11 @@ pub struct Watched<T> {
 }
 
 /// With all its JSON but its managedFields, which only the API server needs.
-pub(super) type RawObject = Watched<String>;
+pub(super) type RawObject = WatchedObject<String>;
 
 /// With its owners, its finalizers and the time of its deletion, and nothing of what makes most of an
 /// object.
-pub type Outline = Watched<()>;
+pub type OwnershipMetadata = WatchedObject<()>;
 
 #[derive(Deserialize)]
 struct Head {
@@ -55,13 +55,13 @@ impl<'de> Deserialize<'de> for RawObject {
     /// puts the object.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut object =
-            Watched { metadata: ObjectMeta::default(), rest: String::with_capacity(OBJECT_BYTES) };
+            WatchedObject { metadata: ObjectMeta::default(), rest: String::with_capacity(OBJECT_BYTES) };
         Copying { object: &mut object, in_metadata: false }.deserialize(deserializer)?;
         Ok(object)
     }
 }
 
-impl<'de> Deserialize<'de> for Outline {
+impl<'de> Deserialize<'de> for OwnershipMetadata {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Head { metadata } = Head::deserialize(deserializer)?;
         let metadata = ObjectMeta {
@@ -74,7 +74,7 @@ impl<'de> Deserialize<'de> for Outline {
             deletion_timestamp: metadata.deletion_timestamp,
             ..ObjectMeta::default()
         };
-        Ok(Watched { metadata, rest: () })
+        Ok(WatchedObject { metadata, rest: () })
     }
 }
 
@@ -142,7 +142,7 @@ fn note(metadata: &mut ObjectMeta, name: &str, value: &str) -> Result<(), serde_
     Ok(())
 }
 
-impl<T> Resource for Watched<T> {
+impl<T> Resource for WatchedObject<T> {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;
 

@@ -1,6 +1,6 @@
 //! What an informer holds: objects by namespace and name, its indexes and its followers.
 //!
-//! It knows no type of object: see [`Held`].
+//! It knows no type of object: see [`ErasedObject`].
 //!
 //! One lock guards all of it, so a reader that has seen a change in one index sees it in all, and
 //! a new follower misses nothing. No lock is held across an await.
@@ -27,14 +27,14 @@ use super::subscription::Pending;
 use super::{Object, ObjectKey};
 
 /// An object whose type only its [`Informer`](super::Informer) knows.
-pub(super) type Held = Arc<dyn Anything>;
+pub(super) type ErasedObject = Arc<dyn AnyObject>;
 
 /// Any type of object.
-pub(super) trait Anything: Any + Send + Sync {
+pub(super) trait AnyObject: Any + Send + Sync {
     fn metadata(&self) -> &ObjectMeta;
 }
 
-impl<K: Object> Anything for K {
+impl<K: Object> AnyObject for K {
     fn metadata(&self) -> &ObjectMeta {
         self.meta()
     }
@@ -44,17 +44,17 @@ impl<K: Object> Anything for K {
 pub(super) type Filter<K> = Arc<dyn Fn(&K) -> bool + Send + Sync>;
 
 /// The object as what it is, if it is shown. That it is no `K` does not happen in an informer of `K`.
-pub(super) fn typed<K: Object>(held: Held, shown: &Filter<K>) -> Option<Arc<K>> {
+pub(super) fn typed<K: Object>(held: ErasedObject, shown: &Filter<K>) -> Option<Arc<K>> {
     let any: Arc<dyn Any + Send + Sync> = held;
     any.downcast::<K>().ok().filter(|object| shown(object))
 }
 
 /// Reads an object.
-pub(super) type Decode = fn(&str) -> Result<Held, serde_json::Error>;
+pub(super) type Decode = fn(&str) -> Result<ErasedObject, serde_json::Error>;
 
 /// The [`Decode`] of `K`. Never inlined, or fully optimised crates would not use the ones in [`SHARED`].
 #[inline(never)]
-pub(super) fn decode<K: Object>(json: &str) -> Result<Held, serde_json::Error> {
+pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::Error> {
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
 
@@ -99,13 +99,13 @@ pub(super) type IndexKeys = Box<dyn Fn(&dyn Any) -> Vec<String> + Send + Sync>;
 struct Index {
     name: &'static str,
     keys: IndexKeys,
-    buckets: HashMap<String, BTreeMap<ObjectKey, Held>>,
+    buckets: HashMap<String, BTreeMap<ObjectKey, ErasedObject>>,
     /// Those who follow one bucket only, and cost nothing when another one changes.
     followers: HashMap<String, Vec<Weak<Pending>>>,
 }
 
 impl Index {
-    fn tell(&mut self, key: &Arc<ObjectKey>, old: Option<&Held>, new: Option<&Held>) {
+    fn tell(&mut self, key: &Arc<ObjectKey>, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
         if self.followers.is_empty() {
             return;
         }
@@ -119,13 +119,13 @@ impl Index {
         }
     }
 
-    fn insert(&mut self, key: &ObjectKey, object: &Held) {
+    fn insert(&mut self, key: &ObjectKey, object: &ErasedObject) {
         for bucket in (self.keys)(&**object) {
             self.buckets.entry(bucket).or_default().insert(key.clone(), Arc::clone(object));
         }
     }
 
-    fn remove(&mut self, key: &ObjectKey, object: &Held) {
+    fn remove(&mut self, key: &ObjectKey, object: &ErasedObject) {
         for bucket in (self.keys)(&**object) {
             if let Some(members) = self.buckets.get_mut(&bucket) {
                 members.remove(key);
@@ -138,7 +138,7 @@ impl Index {
 }
 
 struct State {
-    objects: BTreeMap<String, BTreeMap<String, Held>>,
+    objects: BTreeMap<String, BTreeMap<String, ErasedObject>>,
     indexes: Vec<Index>,
     followers: Vec<Weak<Pending>>,
     /// The keys named by the list in progress; what it does not name is deleted at its end.
@@ -258,20 +258,20 @@ impl Store {
         self.revision.subscribe()
     }
 
-    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<Held> {
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<ErasedObject> {
         self.state.read().objects.get(namespace)?.get(name).cloned()
     }
 
-    pub(super) fn list(&self) -> Vec<Held> {
+    pub(super) fn list(&self) -> Vec<ErasedObject> {
         self.state.read().objects.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    pub(super) fn list_in(&self, namespace: &str) -> Vec<Held> {
+    pub(super) fn list_in(&self, namespace: &str) -> Vec<ErasedObject> {
         let state = self.state.read();
         state.objects.get(namespace).map(|all| all.values().cloned().collect()).unwrap_or_default()
     }
 
-    pub(super) fn list_prefixed(&self, namespace: &str, prefix: &str) -> Vec<Held> {
+    pub(super) fn list_prefixed(&self, namespace: &str, prefix: &str) -> Vec<ErasedObject> {
         let state = self.state.read();
         let all = state.objects.get(namespace).into_iter().flat_map(|all| all.range(prefix.to_owned()..));
         all.take_while(|(name, _)| name.starts_with(prefix)).map(|(_, object)| object.clone()).collect()
@@ -292,7 +292,7 @@ impl Store {
         state.indexes.push(index);
     }
 
-    pub(super) fn by_index(&self, index: &str, key: &str) -> Vec<Held> {
+    pub(super) fn by_index(&self, index: &str, key: &str) -> Vec<ErasedObject> {
         let state = self.state.read();
         let found = state.indexes.iter().find(|candidate| candidate.name == index);
         found
@@ -340,7 +340,7 @@ impl State {
             .flat_map(|(namespace, objects)| objects.keys().map(move |name| ObjectKey::new(namespace, name)))
     }
 
-    fn put(&mut self, key: ObjectKey, object: Held) {
+    fn put(&mut self, key: ObjectKey, object: ErasedObject) {
         let objects = self.objects.entry(key.namespace.clone()).or_default();
         let old = objects.insert(key.name.clone(), Arc::clone(&object));
         for index in &mut self.indexes {
@@ -364,7 +364,7 @@ impl State {
         self.tell(key, Some(&old), None);
     }
 
-    fn tell(&mut self, key: &ObjectKey, old: Option<&Held>, new: Option<&Held>) {
+    fn tell(&mut self, key: &ObjectKey, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
         let key = Arc::new(key.clone());
         tell(&mut self.followers, &key, old, new);
         self.indexes.iter_mut().for_each(|index| index.tell(&key, old, new));
@@ -372,7 +372,12 @@ impl State {
 }
 
 /// Hands a change to followers, and forgets those that are gone.
-fn tell(followers: &mut Vec<Weak<Pending>>, key: &Arc<ObjectKey>, old: Option<&Held>, new: Option<&Held>) {
+fn tell(
+    followers: &mut Vec<Weak<Pending>>,
+    key: &Arc<ObjectKey>,
+    old: Option<&ErasedObject>,
+    new: Option<&ErasedObject>,
+) {
     followers.retain(|weak| {
         let Some(follower) = weak.upgrade() else { return false };
         follower.push(Arc::clone(key), old.cloned(), new.cloned());

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::store::{Filter, Held, typed};
+use super::store::{ErasedObject, Filter, typed};
 use super::{Object, ObjectKey};
 
 /// How an object changed since the follower last heard of it.
@@ -50,9 +50,9 @@ impl<K> Change<K> {
 
 struct Step {
     /// What the follower was last told.
-    old: Option<Held>,
+    old: Option<ErasedObject>,
     /// What is stored now.
-    new: Option<Held>,
+    new: Option<ErasedObject>,
 }
 
 struct State {
@@ -73,7 +73,7 @@ impl Pending {
         Pending { state: Mutex::new(state), wake: Notify::new() }
     }
 
-    pub(super) fn push(&self, key: Arc<ObjectKey>, old: Option<Held>, new: Option<Held>) {
+    pub(super) fn push(&self, key: Arc<ObjectKey>, old: Option<ErasedObject>, new: Option<ErasedObject>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         match state.steps.entry(key) {
@@ -93,7 +93,7 @@ impl Pending {
     }
 
     /// The next change, as what was and what is, of which one is there; or whether the informer has ended.
-    fn pop(&self) -> Result<(Option<Held>, Option<Held>), bool> {
+    fn pop(&self) -> Result<(Option<ErasedObject>, Option<ErasedObject>), bool> {
         let mut state = self.state.lock();
         while let Some(key) = state.order.pop_front() {
             let Some(step) = state.steps.remove(&key) else { continue };
@@ -127,7 +127,7 @@ impl<K: Object> Subscription<K> {
     fn pop(&self) -> Result<Change<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;
-            let seen = |held: Option<Held>| typed(held?, &self.shown);
+            let seen = |held: Option<ErasedObject>| typed(held?, &self.shown);
             match (seen(old), seen(new)) {
                 (Some(old), Some(new)) => return Ok(Change::Updated { old, new }),
                 (Some(old), None) => return Ok(Change::Deleted(old)),

@@ -2,13 +2,13 @@
 
 use coracle_acme::certificate::{SigningRequest, inspect};
 use coracle_plan::controllers::certificates::Signing;
-use coracle_plan::gateway::issuance::{CLUSTER_LIFETIME_S, Inspected, Issued, Request};
+use coracle_plan::gateway::issuance::{CLUSTER_LIFETIME_S, CertificateInfo, Issued, Request};
 
 use crate::certificates::Signer;
 
 /// Reads a certificate for a clock that is ahead. One that was issued meanwhile begins by the machine's clock and
 /// ends by the cluster's: were its age counted from there, it could be due for renewal at once, again and again.
-pub(super) fn inspect_ahead(chain: &[u8]) -> Option<Inspected> {
+pub(super) fn inspect_ahead(chain: &[u8]) -> Option<CertificateInfo> {
     let (hosts, _, end) = inspect(chain)?;
     Some((hosts, end.checked_sub(jiff::SignedDuration::from_secs(CLUSTER_LIFETIME_S)).ok()?, end))
 }

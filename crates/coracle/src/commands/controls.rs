@@ -26,7 +26,7 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
 }
 
 async fn connect(cluster: TargetCluster) -> Result<Controls> {
-    let given = crate::kubeconfig::given(cluster.kubeconfig.as_deref());
+    let given = crate::kubeconfig::explicit(cluster.kubeconfig.as_deref());
     let given = given.context("name the cluster with --kubeconfig or KUBECONFIG")?;
     Ok(Controls::new(coracle_client::remote(given, &agent("controls")).await?))
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_images::{CLUSTER_REGISTRY, Credentials, Facts, Progress, Puller, Reference};
+use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller, Reference};
 use coracle_plan::kubelet::credentials;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -129,7 +129,7 @@ async fn push(
     let progress = Progress::default();
     let digest = if file {
         let module = std::fs::read(source).with_context(|| source.to_owned())?;
-        if let Err(why) = Facts::of(&module) {
+        if let Err(why) = ModuleReport::of(&module) {
             bail!("{source} is not a WebAssembly module: {why}");
         }
         shown(&progress, puller.push_module(module.into(), &target, &credentials, &progress)).await
@@ -245,7 +245,8 @@ fn inspect(puller: &Puller, reference: &str) -> Result<()> {
 }
 
 fn facts(module: &[u8]) -> Result<Value> {
-    let facts = Facts::of(module).map_err(|why| anyhow::anyhow!("it is not a WebAssembly module: {why}"))?;
+    let facts =
+        ModuleReport::of(module).map_err(|why| anyhow::anyhow!("it is not a WebAssembly module: {why}"))?;
     Ok(serde_json::to_value(facts)?)
 }
 

@@ -19,7 +19,7 @@ use crate::cli;
 use crate::datadir::DataDir;
 use crate::images::{open_images, puller, pulls};
 use crate::joining::{Membership, NodeIdentity};
-use crate::reach::Reach;
+use crate::reach::Reachability;
 use crate::renewals::Renewals;
 use crate::server::{agent as user_agent, kubeconfig_text};
 use crate::tasks::stop_deadline;
@@ -41,7 +41,7 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
         (known, _) => known,
     };
     let membership = match (&arguments.kubeconfig, known) {
-        (Some(kubeconfig), _) => given(kubeconfig, &keys, &node_name, urls)?,
+        (Some(kubeconfig), _) => membership_from_kubeconfig(kubeconfig, &keys, &node_name, urls)?,
         (None, Some(known)) => known,
         (None, None) => match &arguments.token {
             Some(token) if !urls.is_empty() => Membership::join(&keys, &node_name, urls, token).await?,
@@ -52,7 +52,7 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
         },
     };
     let worker = Worker {
-        reach: Reach::of_agent(arguments.node_ip),
+        reach: Reachability::of_agent(arguments.node_ip),
         runtime_endpoint: endpoint,
         compiles_on_master: arguments.compile_on_master,
     };
@@ -64,9 +64,9 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let keys = dir.path().join(&node_name).join("pki");
-    let membership = given(&arguments.kubeconfig, &keys, &node_name, &[])?;
+    let membership = membership_from_kubeconfig(&arguments.kubeconfig, &keys, &node_name, &[])?;
     let worker = Worker {
-        reach: Reach::Port(arguments.node_ip),
+        reach: Reachability::Port(arguments.node_ip),
         runtime_endpoint: Some(endpoint),
         compiles_on_master: false,
     };
@@ -75,7 +75,7 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
 
 /// Where an agent and a kubelet differ.
 struct Worker {
-    reach: Reach,
+    reach: Reachability,
     runtime_endpoint: Option<PathBuf>,
     compiles_on_master: bool,
 }
@@ -100,7 +100,7 @@ async fn run(
     if let Some(uplink) = &uplink {
         tokio::spawn(stop.clone().run_until_cancelled_owned(tell_returns(uplink.clone())));
     }
-    let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::through);
+    let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
     if compiles_on_master {
         let master = crate::compiling::Master { client: node.clone(), ca_pem: membership.ca_pem.clone() };
@@ -125,7 +125,7 @@ async fn run(
         dir: dir.path().join(&node_name),
         node_name,
         node_ip: reach.node_ip(),
-        listens: reach != Reach::Uplink,
+        listens: reach != Reachability::Uplink,
         uplink,
         runtime_endpoint,
         identity,
@@ -200,7 +200,12 @@ pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
 
 /// The membership that a kubeconfig gives, inline, as `coracle kubeconfig --node` writes it. Its server is tried
 /// after the masters at `urls`.
-pub(super) fn given(path: &Path, keys: &Path, node_name: &str, urls: &[String]) -> Result<Membership> {
+pub(super) fn membership_from_kubeconfig(
+    path: &Path,
+    keys: &Path,
+    node_name: &str,
+    urls: &[String],
+) -> Result<Membership> {
     use base64::Engine as _;
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     let config: Value = serde_saphyr::from_str(&text).with_context(|| path.display().to_string())?;
@@ -221,7 +226,7 @@ pub(super) fn given(path: &Path, keys: &Path, node_name: &str, urls: &[String]) 
     let ca_pem = decode("/clusters/0/cluster/certificate-authority-data")?;
     let urls = [urls, &[inline("/clusters/0/cluster/server")?.to_owned()]].concat();
     let servers = api_servers::load(keys, &urls).with_context(|| path.display().to_string())?;
-    Ok(Membership::given(keys, node_name, servers, ca_pem, credential))
+    Ok(Membership::from_credential(keys, node_name, servers, ca_pem, credential))
 }
 
 /// The path of a `unix://` endpoint.

@@ -59,7 +59,7 @@ pub(super) async fn gateway(arguments: GatewayAlone) -> Result<()> {
     let config = coracle_gateway::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         node_ip: arguments.node_ip,
-        network: coracle_gateway::Network::behind(&unix_path(&arguments.network_endpoint)?),
+        network: coracle_gateway::Network::at_socket(&unix_path(&arguments.network_endpoint)?),
         settings: arguments.gateway.settings(),
     };
     let stop = CancellationToken::new();
@@ -97,7 +97,7 @@ where
     let identity = format!("{}_{}", crate::host_name(), std::process::id());
     let elector = Elector::new(client.clone(), "kube-system", name, &identity, Durations::default());
     let (mut tasks, told) = (Tasks::default(), stop.clone());
-    tasks.spawn(name, crate::server::lead(elector, told, move |stop| work(client, informers, stop)));
+    tasks.spawn(name, crate::server::run_as_leader(elector, told, move |stop| work(client, informers, stop)));
     until_stopped(tasks, stop).await
 }
 

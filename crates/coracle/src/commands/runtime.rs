@@ -15,14 +15,14 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::nodes::{given, proxy_client};
+use super::nodes::{membership_from_kubeconfig, proxy_client};
 use super::parts::until_stopped;
-use crate::agent::{Joined, RuntimeConfig};
+use crate::agent::{JoinedCluster, RuntimeConfig};
 use crate::api_servers;
 use crate::cli::RuntimeAlone;
 use crate::datadir::DataDir;
 use crate::images::{open_images, puller};
-use crate::reach::Reach;
+use crate::reach::Reachability;
 use crate::renewals::Renewals;
 use crate::server::agent;
 use crate::tasks::Tasks;
@@ -40,10 +40,10 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
     let keys = node_dir.join("pki");
     let joined = match &arguments.kubeconfig {
         Some(kubeconfig) => {
-            let membership = given(kubeconfig, &keys, &node_name, &[])?;
+            let membership = membership_from_kubeconfig(kubeconfig, &keys, &node_name, &[])?;
             let identity = membership.identity(&mut renewals)?;
             let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
-            let reach = Reach::UplinkAndPort(arguments.node_ip);
+            let reach = Reachability::UplinkAndPort(arguments.node_ip);
             let uplink = reach.dial(&node_name, &membership.servers, &tls, &[Port::Network], &stop);
             Some((membership, identity, uplink))
         }
@@ -56,7 +56,7 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         shares_host: arguments.allow_host_network,
         exposed_host_ports: &arguments.expose_host_ports,
         allow_privileged: arguments.allow_host_path,
-        joined: joined.as_ref().map(|(membership, identity, uplink)| Joined {
+        joined: joined.as_ref().map(|(membership, identity, uplink)| JoinedCluster {
             identity,
             ca_pem: &membership.ca_pem,
             servers: &membership.servers,

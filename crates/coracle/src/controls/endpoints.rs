@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, join_all};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{ActiveFaults, CLOCK, FAULTS, Fault, Injected, SNAPSHOT, Taken, Time};
+use super::{ActiveFaults, CLOCK, FAULTS, Fault, FaultOutcome, SNAPSHOT, SnapshotLocation, Time};
 use crate::snapshot::{self, Snapshot};
 use crate::switches::{Switch, Switches};
 
@@ -77,22 +77,22 @@ impl TestTools {
     }
 
     /// For the node lifecycle controller.
-    pub(crate) fn last_heard(&self) -> coracle_controllers::LastHeard {
+    pub(crate) fn last_heartbeat(&self) -> coracle_controllers::LastHeartbeat {
         let (switches, clock) = (self.switches.clone(), self.clock.clone());
-        Arc::new(move |name, heard_at| switches.last_heard(name, heard_at, &clock))
+        Arc::new(move |name, heard_at| switches.last_heartbeat(name, heard_at, &clock))
     }
 
-    async fn inject(&self, fault: Fault) -> Result<Injected, Status> {
+    async fn inject(&self, fault: Fault) -> Result<FaultOutcome, Status> {
         match fault {
             Fault::NodeDown(name) => self.switch(&name)?.turn_off().await,
             Fault::NodeUp(name) => self.switch(&name)?.turn_on().await,
             Fault::Api(fault) => self.faults.add(fault)?,
             Fault::Webhook(name) => self.faults.hang_webhook(name)?,
             Fault::ExpireWatches(matching) => {
-                return Ok(Injected { expired_watches: self.faults.expire_watches(&matching) });
+                return Ok(FaultOutcome { expired_watches: self.faults.expire_watches(&matching) });
             }
         }
-        Ok(Injected::default())
+        Ok(FaultOutcome::default())
     }
 
     fn switch(&self, name: &str) -> Result<Switch, Status> {
@@ -151,7 +151,7 @@ impl Extension for Endpoint {
                     let taken =
                         snapshot::take(&*self.kv, self.pki.keys(), tools.clock.offset(), tools.files.clone());
                     let path = taken.await.map_err(|error| Status::internal(format_args!("{error:#}")))?;
-                    serde_json::to_value(Taken { path }).map_err(Status::internal)?
+                    serde_json::to_value(SnapshotLocation { path }).map_err(Status::internal)?
                 }
                 _ => return Err(Status::method_unknown()),
             };

@@ -54,7 +54,7 @@ pub struct ActiveFaults {
 /// What a fault has hit at once.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Injected {
+pub struct FaultOutcome {
     /// How many watches were ended.
     pub expired_watches: usize,
 }
@@ -66,7 +66,7 @@ struct Time {
 
 /// A snapshot that lies in the cluster's own directory: the API writes nowhere else.
 #[derive(Serialize, Deserialize)]
-struct Taken {
+struct SnapshotLocation {
     path: PathBuf,
 }
 
@@ -85,7 +85,7 @@ impl Controls {
     ///
     /// # Errors
     /// For a node that the cluster's process does not run, and a fault that could never show.
-    pub async fn inject(&self, fault: Fault) -> Result<Injected> {
+    pub async fn inject(&self, fault: Fault) -> Result<FaultOutcome> {
         self.call(Method::POST, FAULTS, json!(fault)).await
     }
 
@@ -137,7 +137,7 @@ impl Controls {
     /// When the directory exists or cannot be written.
     pub async fn snapshot(&self, to: &Path) -> Result<()> {
         ensure!(!to.exists(), "{} exists already", to.display());
-        let Taken { path } = self.call(Method::POST, SNAPSHOT, Value::Null).await?;
+        let SnapshotLocation { path } = self.call(Method::POST, SNAPSHOT, Value::Null).await?;
         crate::snapshot::relocate(&path, to)
             .with_context(|| format!("cannot move {} to {}", path.display(), to.display()))
     }

@@ -18,7 +18,7 @@ const TELL_EVERY: u32 = 10;
 ///
 /// # Errors
 /// When the cluster took it out again.
-pub(crate) async fn settle(store: &Embedded, peer_address: &str, progress: Progress) -> Result<()> {
+pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progress: Progress) -> Result<()> {
     promote(store, progress).await?;
     // A majority of the masters may be started later than this one.
     loop {

@@ -63,7 +63,7 @@ impl Membership {
     ///
     /// # Errors
     /// When a file cannot be read, the peer port is taken, or it is not admitted.
-    pub(crate) async fn settle(
+    pub(crate) async fn load_or_create(
         dir: &Path,
         ephemeral: bool,
         name: &str,

@@ -21,7 +21,7 @@ pub use token::JoinToken;
 
 pub(crate) use fabric::claim as claim_fabric_ip;
 pub(crate) use join::connect;
-pub(crate) use member::settle;
+pub(crate) use member::wait_until_voter;
 pub(crate) use membership::Membership;
 pub(crate) use record::Record;
 pub(crate) use token::GROUP;

@@ -61,7 +61,7 @@ impl Peers {
             sans: vec![self.advertise.to_string()],
             usage: Usage::Both,
         };
-        let identity = renewals.made(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
+        let identity = renewals.issued_by(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
         let server = Arc::new(tls::mutual_server_as(&identity, pki.peer_ca_pem())?);
         let client = Arc::new(tls::client_as(Some(&identity), pki.peer_ca_pem())?);
         let listener =

@@ -28,7 +28,7 @@ const REPORT_RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 
 /// The annotations of this machine's object, as far as they can be read.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Seen {
+struct UpgradeAnnotations {
     order: Option<Order>,
     report: Option<Report>,
 }
@@ -89,8 +89,10 @@ async fn follow<K: Object>(
                 annotation(change.object().meta(), key).filter(|_| !matches!(change, Change::Deleted(_)))
             };
             let order = text(wire::ORDER).and_then(|text| serde_json::from_str(text).ok());
-            let seen =
-                Seen { order, report: text(wire::REPORT).and_then(|text| serde_json::from_str(text).ok()) };
+            let seen = UpgradeAnnotations {
+                order,
+                report: text(wire::REPORT).and_then(|text| serde_json::from_str(text).ok()),
+            };
             follower.seen.send_if_modified(|known| std::mem::replace(known, seen.clone()) != seen);
         }
         std::future::pending().await
@@ -103,14 +105,14 @@ async fn follow<K: Object>(
         biased;
         never = watching => never,
         never = reporting => never,
-        ended = follower.run(ready) => ended.inspect(|()| launch.ask_for_restart()),
+        ended = follower.run(ready) => ended.inspect(|()| launch.request_restart()),
     }
 }
 
 struct Follower<'a> {
     launch: &'a Launch,
     client: kube::Client,
-    seen: watch::Sender<Seen>,
+    seen: watch::Sender<UpgradeAnnotations>,
     /// What is to be reported.
     report: watch::Sender<Option<Report>>,
 }

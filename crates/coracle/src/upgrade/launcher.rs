@@ -62,7 +62,7 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
 
 impl Launch {
     /// Has [`Launch::finish`] start the next program.
-    pub(super) fn ask_for_restart(&self) {
+    pub(super) fn request_restart(&self) {
         self.wants_restart.store(true, Ordering::Relaxed);
     }
 

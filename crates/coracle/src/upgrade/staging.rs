@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::release::{self, Tarball};
 use super::state::{Program, Releases, State, Trial};
-use super::wire::Terms;
+use super::wire::TrialCriteria;
 use crate::datadir::{self, make_private};
 
 /// How long a new program may take to tell its version.
@@ -18,7 +18,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) order: String,
-    pub(crate) terms: Terms,
+    pub(crate) terms: TrialCriteria,
     pub(crate) is_local: bool,
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use super::wire::Terms;
+use super::wire::TrialCriteria;
 use crate::datadir::{self, make_private, write_private};
 
 /// Outcomes that are remembered, so that no order is carried out twice; older ones are forgotten.
@@ -60,7 +60,7 @@ pub(crate) struct State {
 pub(crate) struct Trial {
     pub(crate) order: String,
     pub(crate) program: Program,
-    pub(crate) terms: Terms,
+    pub(crate) terms: TrialCriteria,
     /// Whether it was ordered on this machine; it need not reach the cluster then.
     pub(crate) is_local: bool,
     pub(crate) is_rollback: bool,

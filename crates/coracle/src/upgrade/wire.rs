@@ -18,7 +18,7 @@ pub(crate) struct Order {
     /// Tells it from other orders.
     pub(crate) id: String,
     pub(crate) action: Action,
-    pub(crate) terms: Terms,
+    pub(crate) terms: TrialCriteria,
 }
 
 /// Which program is wanted.
@@ -34,7 +34,7 @@ pub(crate) enum Action {
 /// When a trial is won.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Terms {
+pub(crate) struct TrialCriteria {
     /// How long the program must run after it has become ready.
     pub(crate) min_ready_seconds: u64,
     /// How long it has for all of it, from its start.

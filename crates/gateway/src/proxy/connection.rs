@@ -83,7 +83,7 @@ pub(crate) struct Activity {
     has_moved: AtomicBool,
     is_write_blocked: AtomicBool,
     /// The longest silence that the rule of any request has allowed, in seconds.
-    patience_s: AtomicU64,
+    silence_s_max: AtomicU64,
     /// What HTTP/1 has read since the last request ended.
     head: Mutex<Vec<u8>>,
 }
@@ -137,8 +137,8 @@ impl Activity {
         self.has_moved.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn patience(&self) -> Duration {
-        Duration::from_secs(self.patience_s.load(Ordering::Relaxed))
+    pub(crate) fn silence_max(&self) -> Duration {
+        Duration::from_secs(self.silence_s_max.load(Ordering::Relaxed))
     }
 
     /// Whether a head of HTTP/1 has begun and not ended.
@@ -157,7 +157,7 @@ impl Activity {
     }
 
     pub(super) fn allow_silence(&self, time: Duration) {
-        self.patience_s.fetch_max(time.as_secs(), Ordering::Relaxed);
+        self.silence_s_max.fetch_max(time.as_secs(), Ordering::Relaxed);
     }
 
     /// Shows what was read for the request that begins now. It has the request's head unless that was pipelined.

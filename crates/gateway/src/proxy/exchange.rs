@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::connection::{Connection, InFlight};
 use super::forward::{IDLE, Lease};
-use crate::body::{BodyError, Received, RequestBody, Upload};
+use crate::body::{BodyError, IncomingBody, RequestBody, Upload};
 use crate::io::splice;
 use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
@@ -54,7 +54,7 @@ pub(super) struct Exchange {
 /// Where the body of an answer comes from.
 pub(super) enum Content {
     Own(Bytes),
-    Endpoint(Received),
+    Endpoint(IncomingBody),
     /// It has none, and then the client's connection and the endpoint's are joined.
     Tunnel((OnUpgrade, OnUpgrade)),
 }
@@ -114,7 +114,7 @@ impl Exchange {
     }
 
     /// The client's body, as the endpoint gets it.
-    pub(super) fn upload(&mut self, body: Received, bytes_max: u64) -> RequestBody {
+    pub(super) fn upload(&mut self, body: IncomingBody, bytes_max: u64) -> RequestBody {
         if body.incoming.is_end_stream() {
             return RequestBody::Empty;
         }

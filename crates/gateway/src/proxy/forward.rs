@@ -205,13 +205,13 @@ impl<'a> Forward<'a> {
             let endpoints = self.upstream.endpoints();
             let endpoint = self.upstream.pick(&endpoints, preference, &attempts.failures);
             let avoided = endpoint.as_ref().and_then(|endpoint| endpoint.avoided_for());
-            let patience =
+            let wait_max =
                 endpoints.activation.as_ref().map_or(Duration::ZERO, |activation| activation.timeout);
             if let (Some(endpoint), None) = (endpoint, avoided) {
                 return Ok((endpoint, endpoints));
             }
             let left =
-                patience.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
+                wait_max.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
             if left.is_zero() {
                 // The cause is in the log. It may name files and hosts, which are no visitor's business.
                 let unreported = self
@@ -231,7 +231,7 @@ impl<'a> Forward<'a> {
                         .try_acquire()
                         .map_err(|_| unavailable("too many requests wait for a pod".to_owned()))?,
                 );
-                self.connection.activity.allow_silence(patience);
+                self.connection.activity.allow_silence(wait_max);
             }
             // Whichever comes first, it looks again.
             let _ = timeout(avoided.map_or(left, |avoided| avoided.min(left)), changed).await;

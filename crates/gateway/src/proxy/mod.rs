@@ -22,7 +22,7 @@ pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE};
 pub(crate) use self::forward::connect_stream;
 use self::forward::{Answer, Forward};
 use self::target::Target;
-use crate::body::{Received, RequestBody};
+use crate::body::{IncomingBody, RequestBody};
 use crate::refusal::Refusal;
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
 use crate::upstream::Upstream;
@@ -81,7 +81,7 @@ async fn serve(
 
     exchange.load =
         upstream.begin_load(&connection.shared.reporter, asked.path(), headers::user_agent(&head.headers));
-    let mut body = exchange.upload(Received::new(body, head.version), rule.body_bytes_max);
+    let mut body = exchange.upload(IncomingBody::new(body, head.version), rule.body_bytes_max);
     for mirror in mirrors {
         let copy = request(head.clone(), body.mirror(), &mirror)?;
         forward::mirror(&connection, mirror, copy);
@@ -109,7 +109,7 @@ async fn serve(
         let upgrades = (client, hyper::upgrade::on(&mut response));
         return Ok(response.map(|_| Content::Tunnel(upgrades)));
     }
-    Ok(response.map(|body| Content::Endpoint(Received::new(body, version))))
+    Ok(response.map(|body| Content::Endpoint(IncomingBody::new(body, version))))
 }
 
 /// The listener of a request. On a connection whose handshake was another's, the request would escape that listener's

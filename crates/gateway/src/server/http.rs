@@ -53,12 +53,12 @@ pub(super) async fn serve(mut io: BoxIo, connection: Arc<Connection>, stop: Canc
     }
 }
 
-/// At least `count` bytes, unless the client closes or takes longer than `patience`. A request that is there already
+/// At least `count` bytes, unless the client closes or takes longer than `wait_max`. A request that is there already
 /// is served even after `stop`.
 async fn first_bytes(
     io: &mut BoxIo,
     count: usize,
-    patience: Duration,
+    wait_max: Duration,
     stop: &CancellationToken,
 ) -> Option<Bytes> {
     let (mut buffer, mut filled) = ([0; 256], 0);
@@ -70,7 +70,7 @@ async fn first_bytes(
     };
     tokio::select! {
         biased;
-        read = timeout(patience, read) => read.ok()??,
+        read = timeout(wait_max, read) => read.ok()??,
         () = stop.cancelled() => return None,
     }
     Some(Bytes::copy_from_slice(&buffer[..filled]))
@@ -171,7 +171,7 @@ impl<'a> Watch<'a> {
         }
         match self.last_moved.elapsed() {
             silent if activity.is_idle() => State::Idle(silent),
-            silent if silent > activity.patience() * 2 + HEAD_TIMEOUT => State::Stalled,
+            silent if silent > activity.silence_max() * 2 + HEAD_TIMEOUT => State::Stalled,
             _ => State::Busy,
         }
     }

@@ -148,7 +148,7 @@ async fn receive(
             .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{have}-")));
     if *have > 0 && !goes_on {
         // It begins again, and so do we.
-        progress.take_back(*have);
+        progress.subtract_bytes(*have);
         (*have, *hasher) = (0, Hasher::default());
         file.set_len(0).await.map_err(DiskError::new("write", path))?;
         file.seek(SeekFrom::Start(0)).await.map_err(DiskError::new("write", path))?;

@@ -5,7 +5,7 @@ use crate::oci::ManifestError;
 use crate::pull::signatures::SignatureError;
 use crate::registry::RegistryError;
 use crate::registry::hosts::HostsError;
-use crate::store::Gone;
+use crate::store::CommitError;
 use crate::unpack::UnpackError;
 use crate::{DiskError, InvalidReference, OpenError};
 
@@ -79,11 +79,11 @@ impl From<DiskError> for PullError {
     }
 }
 
-impl From<Gone> for PullError {
-    fn from(error: Gone) -> Self {
+impl From<CommitError> for PullError {
+    fn from(error: CommitError) -> Self {
         match error {
-            Gone::Blob(_) => Self::Removed,
-            Gone::Open(error) => Self::Store(error),
+            CommitError::Blob(_) => Self::Removed,
+            CommitError::Open(error) => Self::Store(error),
         }
     }
 }

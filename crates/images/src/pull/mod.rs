@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::form::{self, Purpose};
 use crate::oci::{Descriptor, Document};
-use crate::registry::hosts::{self, Endpoint, Need, Trust};
+use crate::registry::hosts::{self, Capability, Endpoint, Trust};
 use crate::registry::http::Http;
 use crate::registry::{RegistryError, Session};
 use crate::store::NewImage;
@@ -104,7 +104,7 @@ impl Progress {
     }
 
     /// What was counted has to be fetched again.
-    pub(crate) fn take_back(&self, bytes: u64) {
+    pub(crate) fn subtract_bytes(&self, bytes: u64) {
         self.done.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -255,9 +255,9 @@ impl Inner {
         &self,
         name: &Reference,
         credentials: &Credentials,
-        need: Need,
+        need: Capability,
     ) -> Result<Vec<Session>, PullError> {
-        let pushes = need == Need::Push;
+        let pushes = need == Capability::Push;
         if name.domain() == CLUSTER_REGISTRY
             && let Some((masters, http)) = self.cluster.get()
         {
@@ -303,7 +303,7 @@ async fn work(
     progress: Arc<Progress>,
 ) -> Result<ImageInfo, PullError> {
     let reference: Reference = name.parse()?;
-    let need = if reference.digest().is_some() { Need::Pull } else { Need::Resolve };
+    let need = if reference.digest().is_some() { Capability::Pull } else { Capability::Resolve };
     let sessions = inner.sessions(&reference, &credentials, need)?;
     let last = sessions.len() - 1;
     for (at, session) in sessions.iter().enumerate() {

@@ -46,7 +46,7 @@ pub struct HostsError {
 
 /// What a server is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum Capability {
     /// The manifest of a tag.
     Resolve,
     /// Blobs, and manifests by digest.
@@ -99,11 +99,11 @@ impl Endpoint {
         Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::plain("coracle.local") }
     }
 
-    pub(crate) fn can(&self, need: Need) -> bool {
+    pub(crate) fn can(&self, need: Capability) -> bool {
         match need {
-            Need::Resolve => self.resolve,
-            Need::Pull => self.pull,
-            Need::Push => self.push,
+            Capability::Resolve => self.resolve,
+            Capability::Pull => self.pull,
+            Capability::Push => self.push,
         }
     }
 }
@@ -315,7 +315,7 @@ mod tests {
         let expected =
             ["http://mirror:5000/v2", "https://cache.example/v2/hub", "https://registry-1.docker.io/v2"];
         assert_eq!(bases(&found), expected);
-        assert!(found[0].can(Need::Pull) && !found[0].can(Need::Push));
+        assert!(found[0].can(Capability::Pull) && !found[0].can(Capability::Push));
         assert_eq!(found[0].headers.get_all("x-a").iter().count(), 2);
         assert_eq!(found[0].mirror_of.as_deref(), Some("docker.io"));
         assert_eq!(found[2].mirror_of, None);

@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use crate::push::Parts;
+use crate::push::OciImage;
 use crate::registry::http::Payload;
 use crate::{Credentials, PullError, Puller, Store};
 
@@ -41,7 +41,7 @@ fn status(code: StatusCode) -> Answer {
 /// A registry with one image, whose answers `odd` may replace. Gives its address, and notes what was
 /// asked for, by whom, and from where on.
 async fn serve(odd: fn(&str, &Request<Incoming>) -> Option<Answer>) -> (String, Seen) {
-    let parts = Parts::of_module(Bytes::from_static(MODULE));
+    let parts = OciImage::of_module(Bytes::from_static(MODULE));
     let mut files = HashMap::from([("/v2/app/manifests/v1".to_owned(), parts.manifest)]);
     for (digest, payload) in parts.blobs {
         let Payload::Bytes(bytes) = payload else { unreachable!() };

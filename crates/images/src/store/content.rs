@@ -102,7 +102,7 @@ pub(crate) struct NewImage {
 
 /// An image was not put in place.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Gone {
+pub(crate) enum CommitError {
     /// What was there when the pull began has been removed meanwhile: begin again.
     #[error("{0} was removed meanwhile")]
     Blob(Digest),
@@ -110,7 +110,7 @@ pub(crate) enum Gone {
     Open(#[from] OpenError),
 }
 
-impl From<DiskError> for Gone {
+impl From<DiskError> for CommitError {
     fn from(error: DiskError) -> Self {
         Self::Open(error.into())
     }
@@ -175,7 +175,7 @@ impl Store {
     }
 
     /// Puts an image in place, or gives more names to one that is.
-    pub(crate) fn commit(&self, image: NewImage) -> Result<ImageInfo, Gone> {
+    pub(crate) fn commit(&self, image: NewImage) -> Result<ImageInfo, CommitError> {
         let NewImage { id, record, size, names, is_local, staged, root } = image;
         let dir = self.inner.content_dir()?;
         if self.inner.dir.is_some() && !staged.is_empty() {
@@ -193,7 +193,7 @@ impl Store {
         }
         let needed = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
         if let Some(missing) = needed.chain([&id]).find(|digest| !blob_path(&dir, digest).exists()) {
-            return Err(Gone::Blob(*missing));
+            return Err(CommitError::Blob(*missing));
         }
         if let Some(root) = root {
             let target = root_path(&dir, &id);
@@ -220,7 +220,7 @@ impl Store {
         for old in replaced {
             self.inner.release(&mut loaded, &old)?;
         }
-        self.by_digest(&loaded.images, id).ok_or(Gone::Blob(id))
+        self.by_digest(&loaded.images, id).ok_or(CommitError::Blob(id))
     }
 }
 

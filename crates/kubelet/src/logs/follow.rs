@@ -9,7 +9,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncSeekExt as _, BufReader, SeekFrom};
 use tokio::sync::mpsc;
 
-use super::line::Line;
+use super::line::LogLine;
 use super::tail::start_of;
 use super::{LogOptions, LogSource};
 
@@ -184,7 +184,7 @@ impl<'a> Out<'a> {
     fn take_entry(&mut self) {
         let entry = std::mem::take(&mut self.entry);
         let text = entry.strip_suffix(b"\n").unwrap_or(&entry);
-        if let Some(line) = Line::parse(text) {
+        if let Some(line) = LogLine::parse(text) {
             self.left_entries = self.left_entries.saturating_sub(1);
             self.take_line(&line);
         }
@@ -195,12 +195,12 @@ impl<'a> Out<'a> {
     /// Adds what there is of an entry that lacks its end.
     fn take_unfinished(&mut self) {
         let entry = std::mem::take(&mut self.entry);
-        if let Some(line) = Line::parse(&entry).filter(|_| !self.is_full()) {
-            self.take_line(&Line { partial: true, ..line });
+        if let Some(line) = LogLine::parse(&entry).filter(|_| !self.is_full()) {
+            self.take_line(&LogLine { partial: true, ..line });
         }
     }
 
-    fn take_line(&mut self, line: &Line<'_>) {
+    fn take_line(&mut self, line: &LogLine<'_>) {
         let continued = std::mem::replace(&mut self.continued, line.partial);
         if let (Some(since), Some(at)) = (self.options.since, line.written_at())
             && at < since

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 
 /// An entry of a log file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Line<'a> {
+pub(super) struct LogLine<'a> {
     /// When it was written, as the runtime spelled it.
     pub(super) time: &'a str,
     /// Whether the next entry continues it.
@@ -13,7 +13,7 @@ pub(super) struct Line<'a> {
     pub(super) content: &'a [u8],
 }
 
-impl<'a> Line<'a> {
+impl<'a> LogLine<'a> {
     /// Parses an entry without its final newline; `None` when it is none.
     pub(super) fn parse(entry: &'a [u8]) -> Option<Self> {
         let mut parts = entry.splitn(4, |byte| *byte == b' ');
@@ -44,14 +44,14 @@ mod tests {
 
     #[test]
     fn entries_parse() {
-        let line = Line::parse(b"2026-01-02T03:04:05.000000006Z stdout F hello  world").unwrap();
+        let line = LogLine::parse(b"2026-01-02T03:04:05.000000006Z stdout F hello  world").unwrap();
         assert_eq!(line.content, b"hello  world");
         assert!(!line.partial);
         assert_eq!(line.written_at().unwrap().subsec_nanosecond(), 6);
-        assert!(Line::parse(b"2026-01-02T03:04:05Z stderr P:x part").unwrap().partial);
-        assert_eq!(Line::parse(b"2026-01-02T03:04:05Z stdout F ").unwrap().content, b"");
+        assert!(LogLine::parse(b"2026-01-02T03:04:05Z stderr P:x part").unwrap().partial);
+        assert_eq!(LogLine::parse(b"2026-01-02T03:04:05Z stdout F ").unwrap().content, b"");
         for bad in [&b""[..], b"x", b"2026-01-02T03:04:05Z stdin F x", b"2026-01-02T03:04:05Z stdout Q x"] {
-            assert_eq!(Line::parse(bad), None);
+            assert_eq!(LogLine::parse(bad), None);
         }
     }
 }

@@ -208,7 +208,7 @@ impl NodeReporter {
     /// Asks the runtime how it is and writes what changed.
     async fn check_and_report(&self, state: &mut State) -> Result<(), kube::Error> {
         let going_down = *self.state.shutting_down.borrow();
-        let health = if going_down { Health::going_down() } else { self.check(state).await };
+        let health = if going_down { Health::shutting_down() } else { self.check(state).await };
         let pressures = *self.state.pressures.borrow();
         for word in object::pressure_words(state.told.replace(pressures), pressures) {
             self.announce(word);
@@ -266,7 +266,7 @@ impl NodeReporter {
                     state.runtime_version = Some(format!("{}://{}", v.runtime_name, v.runtime_version));
                 }
                 Ok(Err(error)) => return Health::down(&error.to_string()),
-                Err(_) => return Health::hung(CHECK_LIMIT),
+                Err(_) => return Health::runtime_unresponsive(CHECK_LIMIT),
             }
         }
         let spec = state.node.as_ref().and_then(|node| node.spec.as_ref());
@@ -292,7 +292,7 @@ impl NodeReporter {
                 state.runtime_version = None;
                 Health::down(&error.to_string())
             }
-            Err(_) => Health::hung(CHECK_LIMIT),
+            Err(_) => Health::runtime_unresponsive(CHECK_LIMIT),
         }
     }
 

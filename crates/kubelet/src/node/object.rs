@@ -49,12 +49,12 @@ impl Health {
     }
 
     /// The machine is about to stop.
-    pub(super) fn going_down() -> Self {
+    pub(super) fn shutting_down() -> Self {
         Self { problem: Some("node is shutting down".to_owned()), runtime_version: None }
     }
 
     /// The runtime does not answer.
-    pub(super) fn hung(limit: Duration) -> Self {
+    pub(super) fn runtime_unresponsive(limit: Duration) -> Self {
         Self::down(&format!("no answer within {} s", limit.as_secs()))
     }
 

@@ -12,7 +12,7 @@ use kube::Api;
 use kube::api::{DeleteParams, Preconditions};
 use tokio::task::JoinError;
 
-use super::look::refresh_sandbox;
+use super::refresh::refresh_sandbox;
 use super::start::{self, StartError};
 use super::stop::stop_containers;
 use super::worker::PodState;
@@ -30,13 +30,13 @@ const DELETE_LIMIT: Duration = Duration::from_secs(10);
 
 /// What one action hands to those after it.
 #[derive(Default)]
-pub(super) struct Scratch {
+pub(super) struct SyncContext {
     /// Image references by container.
     pub(super) images: HashMap<String, String>,
     /// References of the images that volumes are, by volume.
     pub(super) volumes: HashMap<String, String>,
     /// Ids of containers just made, by name.
-    pub(super) made: HashMap<String, String>,
+    pub(super) created: HashMap<String, String>,
 }
 
 /// Executes `actions`. False when one failed that has no back-off of its own.
@@ -49,7 +49,7 @@ pub(super) async fn act(
     if !prepare(workers, entry, state, actions).await {
         return true;
     }
-    let mut scratch = Scratch::default();
+    let mut sync_context = SyncContext::default();
     let mut failed: BTreeSet<&str> = BTreeSet::new();
     for action in actions {
         let started = match action {
@@ -62,13 +62,14 @@ pub(super) async fn act(
                 continue;
             }
             Action::EnsureImage { container } => {
-                (container, image::ensure(workers, entry, state, container, &mut scratch).await)
+                (container, image::ensure(workers, entry, state, container, &mut sync_context).await)
             }
-            Action::CreateContainer { container, attempt } => {
-                (container, start::create(workers, entry, state, container, *attempt, &mut scratch).await)
-            }
+            Action::CreateContainer { container, attempt } => (
+                container,
+                start::create(workers, entry, state, container, *attempt, &mut sync_context).await,
+            ),
             Action::StartContainer { container } => {
-                (container, start::start(workers, entry, state, container, &mut scratch).await)
+                (container, start::start(workers, entry, state, container, &mut sync_context).await)
             }
             other => {
                 if let Err(error) = clean_up(workers, entry, state, other).await {

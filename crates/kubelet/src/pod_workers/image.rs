@@ -9,13 +9,13 @@ use coracle_cri::IMAGE_VOLUME;
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::credentials::{self, Login};
 use coracle_plan::kubelet::image::{self, ImageStep, PullPolicy};
-use coracle_plan::kubelet::image_pulls::Proof;
+use coracle_plan::kubelet::image_pulls::HashedCredential;
 use coracle_plan::kubelet::reason;
 use coracle_plan::kubelet::sources::SourceRef;
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
 use super::PodWorkers;
-use super::act::Scratch;
+use super::act::SyncContext;
 use super::start::{StartError, specification};
 use super::worker::PodState;
 use crate::convert;
@@ -28,25 +28,25 @@ pub(super) async fn ensure(
     entry: &PodEntry,
     state: &PodState,
     name: &str,
-    scratch: &mut Scratch,
+    sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
     let (spec, container) = specification(state, name)?;
     let image = container.image.as_deref().unwrap_or_default();
     let found =
         ensure_one(workers, entry, state, name, (image_spec(image), PullPolicy::of(container))).await?;
-    scratch.images.insert(name.to_owned(), found);
+    sync_context.images.insert(name.to_owned(), found);
     for mount in container.volume_mounts.iter().flatten() {
         let mut volumes = spec.volumes.iter().flatten().filter(|volume| volume.name == mount.name);
         let Some(volume) = volumes.find_map(|volume| volume.image.as_ref()) else { continue };
         let reference = volume.reference.as_deref().unwrap_or_default();
-        if !scratch.volumes.contains_key(&mount.name) {
+        if !sync_context.volumes.contains_key(&mount.name) {
             let mut image = image_spec(reference);
             image.annotations.insert(IMAGE_VOLUME.to_owned(), "true".to_owned());
             let wanted = (image, PullPolicy::of_volume(volume));
             let found = ensure_one(workers, entry, state, name, wanted).await;
             let found =
                 found.map_err(|error| StartError { volume_image: Some(reference.to_owned()), ..error })?;
-            scratch.volumes.insert(mount.name.clone(), found);
+            sync_context.volumes.insert(mount.name.clone(), found);
         }
     }
     Ok(())
@@ -149,7 +149,7 @@ async fn may_use(
     }
     let secrets = secrets(workers, entry, state, container).await;
     let mut shown = secrets.unseen.clone();
-    shown.extend(secrets.logins(image).iter().map(|(login, secret)| Proof::of(secret, login)));
+    shown.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
     pulls.admits(id, image, &shown)
 }
 
@@ -169,7 +169,7 @@ async fn pull(
     let mut logins = logins.into_iter();
     loop {
         let login = logins.next();
-        let proof = login.as_ref().map(|(login, secret)| Proof::of(secret, login));
+        let proof = login.as_ref().map(|(login, secret)| HashedCredential::of(secret, login));
         let shown = login.map(|(login, _)| auth(login));
         let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, 0);
         match workers.runtime.pull_image(image.clone(), shown, config).await {
@@ -193,7 +193,7 @@ async fn pull(
 struct PullSecrets {
     found: Vec<Arc<Secret>>,
     /// Those that no API server could be asked for.
-    unseen: Vec<Proof>,
+    unseen: Vec<HashedCredential>,
 }
 
 impl PullSecrets {
@@ -218,7 +218,7 @@ async fn secrets(workers: &PodWorkers, entry: &PodEntry, state: &PodState, conta
             Ok(sources) => sources.secrets.get(name).cloned().flatten(),
             Err(error) => {
                 if error.is_outage() {
-                    secrets.unseen.push(Proof::unseen(&entry.id.namespace, name));
+                    secrets.unseen.push(HashedCredential::unseen(&entry.id.namespace, name));
                 }
                 None
             }

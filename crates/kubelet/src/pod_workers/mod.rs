@@ -5,8 +5,8 @@
 
 mod act;
 mod image;
-mod look;
 mod mount;
+mod refresh;
 mod sandbox;
 mod start;
 mod status;

@@ -12,8 +12,8 @@ use coracle_plan::kubelet::{ContainerPhase, Sandbox, Stop, reason};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::PodWorkers;
-use super::act::Scratch;
-use super::look::refresh_container;
+use super::act::SyncContext;
+use super::refresh::refresh_container;
 use super::stop::stop_containers;
 use super::worker::PodState;
 use crate::checkpoint;
@@ -55,7 +55,7 @@ pub(super) async fn create(
     state: &PodState,
     name: &str,
     attempt: u32,
-    scratch: &mut Scratch,
+    sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
     let config_error = |e: String| StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, e);
     let (spec, container) = specification(state, name)?;
@@ -66,7 +66,8 @@ pub(super) async fn create(
     let environment = make_environment(workers, entry, state, sandbox, container, attempt).await?;
     let (mut mounts, mut own_files) = (Vec::new(), Vec::new());
     if workers.config.has_machine() {
-        let input = MountInput { uid: &entry.id.uid, environment: &environment, images: &scratch.volumes };
+        let input =
+            MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
         mounts = volumes::mounts(&workers.config, spec, container, &input)
             .map_err(|e| config_error(e.to_string()))?;
         let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt);
@@ -82,7 +83,7 @@ pub(super) async fn create(
     };
     let input = ContainerInput {
         attempt,
-        image_ref: scratch.images.remove(name).unwrap_or_default(),
+        image_ref: sync_context.images.remove(name).unwrap_or_default(),
         command: expanded(&container.command)?,
         args: expanded(&container.args)?,
         mounts,
@@ -101,7 +102,7 @@ pub(super) async fn create(
         StartError::new(why, e.to_string())
     })?;
     workers.events.pod_event(&entry.id, state.path_of(name), Type::Normal, "Created", "Container created");
-    scratch.made.insert(name.to_owned(), id);
+    sync_context.created.insert(name.to_owned(), id);
     Ok(())
 }
 
@@ -124,11 +125,11 @@ pub(super) async fn start(
     entry: &PodEntry,
     state: &mut PodState,
     name: &str,
-    scratch: &mut Scratch,
+    sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
     let run_error = |e: &dyn ToString| StartError::new(reason::RUN_CONTAINER_ERROR, e.to_string());
     let sandbox_id = sandbox(state)?.id.clone();
-    let Some(id) = scratch.made.remove(name) else {
+    let Some(id) = sync_context.created.remove(name) else {
         return Err(run_error(&"the container was not made"));
     };
     let started = workers.runtime.start_container(&id).await;
@@ -230,7 +231,7 @@ async fn make_environment(
     }
     let visible = visible_services(services.iter().map(|s| &**s), namespace, links);
     let facts = workers.node.facts();
-    let hostname = identity::shown_hostname(config, &entry.id, &state.pod);
+    let hostname = identity::kernel_hostname(config, &entry.id, &state.pod);
     let made = environment(EnvInput {
         pod: &state.pod,
         container,

@@ -51,7 +51,7 @@ pub(super) enum StatusError {
 
 /// What was last written for a pod.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct ReportedStatus {
     version: u64,
     status: PodStatus,
     failure: Option<Failure>,
@@ -61,7 +61,7 @@ pub(super) struct Written {
     is_kept: bool,
 }
 
-impl Written {
+impl ReportedStatus {
     /// The newest status known to be stored: ours, or the one that `pod` came with.
     pub(super) fn newest<'a>(&'a self, pod: &'a Pod) -> Cow<'a, PodStatus> {
         if self.version > version(pod) {
@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_mirror_pod_tells_what_others_have_changed() {
-        let mut written = Written { version: 5, mirror: Some("m".to_owned()), ..Written::default() };
+        let mut written =
+            ReportedStatus { version: 5, mirror: Some("m".to_owned()), ..ReportedStatus::default() };
         for (version, message) in [("4", None), ("5", Some("another's"))] {
             let metadata = json!({"uid": "m", "resourceVersion": version});
             let mirror = json!({"metadata": metadata, "status": {"message": "another's"}});

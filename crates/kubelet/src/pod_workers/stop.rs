@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::PodWorkers;
-use super::look::refresh_container;
+use super::refresh::refresh_container;
 use super::worker::PodState;
 use crate::cri::CallError;
 use crate::hooks;

@@ -21,8 +21,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::time::Instant;
 
-use super::status::Written;
-use super::{PodWorkers, act, look};
+use super::status::ReportedStatus;
+use super::{PodWorkers, act, refresh};
 use crate::logs::files;
 use crate::pods::{ObservedPod, PodEntry, PodUpdate, RuntimePod};
 use crate::probes::ProbeKey;
@@ -38,7 +38,7 @@ const INTERIM_DELAY: Duration = Duration::from_secs(1);
 /// What a worker keeps between its runs.
 pub(crate) struct Worker {
     pub(super) state: PodState,
-    pub(super) written: Written,
+    pub(super) written: ReportedStatus,
 }
 
 /// What is known of a pod.
@@ -90,7 +90,7 @@ impl Worker {
             refresh_at: None,
             pod,
         };
-        Self { state, written: Written::default() }
+        Self { state, written: ReportedStatus::default() }
     }
 }
 
@@ -136,7 +136,7 @@ async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Rest {
     let Worker { state, written } = worker;
     for _ in 0..ROUNDS_MAX {
-        if let Err(error) = look::look(workers, entry, state).await {
+        if let Err(error) = refresh::refresh(workers, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "the runtime cannot be asked");
             return Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)));
         }
@@ -161,7 +161,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Re
     Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)))
 }
 
-fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &Written) -> Plan {
+fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatus) -> Plan {
     let now = state.clock.now();
     let due = state.refresh_at.is_some_and(|at| at <= now);
     if due && !state.is_ending() && state.memory.volumes == Volumes::Mounted {
@@ -198,7 +198,7 @@ async fn perform(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
-    written: &mut Written,
+    written: &mut ReportedStatus,
     next: &Plan,
 ) -> bool {
     let mut urgent = entry.urgent.subscribe();
@@ -250,7 +250,7 @@ async fn settle(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
-    written: &mut Written,
+    written: &mut ReportedStatus,
     next: Plan,
 ) -> Rest {
     let hold = next.hold_until.filter(|at| *at > state.clock.now());

@@ -186,7 +186,7 @@ impl Pods {
             } else {
                 None
             };
-            let misfit = || admission::misfit(pod, &ports, ledger.ports_of_others(&id.uid), &facts);
+            let misfit = || admission::failed_predicate(pod, &ports, ledger.ports_of_others(&id.uid), &facts);
             let no_device = || crate::devices::refusal(&self.config.settings.devices, asks, &others);
             no_room.or_else(no_device).or_else(misfit).or_else(|| admission::forbidden(spec?))
         });
@@ -348,7 +348,7 @@ impl PodEntry {
     }
 
     /// Whether no worker has anything to do for it.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         !self.inbox.lock().queued
     }
 

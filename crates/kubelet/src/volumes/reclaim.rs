@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::{Informers, api_message};
-use coracle_plan::storage::local_path::{self, Farewell};
+use coracle_plan::storage::local_path::{self, OrphanAction};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
@@ -41,7 +41,8 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
         left.retain(|version| known.iter().any(|volume| volume.metadata.resource_version == *version));
         for volume in known {
             let version = &volume.metadata.resource_version;
-            let Some(farewell) = local_path::farewell(&volume).filter(|_| !left.contains(version)) else {
+            let Some(farewell) = local_path::orphan_action(&volume).filter(|_| !left.contains(version))
+            else {
                 continue;
             };
             if let Err(error) = let_go(config, client, &volume, farewell).await {
@@ -72,10 +73,10 @@ async fn let_go(
     config: &Arc<Config>,
     client: &Client,
     volume: &PersistentVolume,
-    farewell: Farewell,
+    farewell: OrphanAction,
 ) -> Result<(), ReclaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if farewell == Farewell::Remove {
+    if farewell == OrphanAction::Remove {
         let (config, volume) = (Arc::clone(config), name.clone());
         let removed = tokio::task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;

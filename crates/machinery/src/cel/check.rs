@@ -169,7 +169,7 @@ impl<'s> Scope<'s> {
         if known.is_empty() {
             return Err(format!("undeclared reference to '{name}' (in container '')").into());
         }
-        called(name, known, arguments, on_receiver).map_err(Fault::from)
+        resolve_overload(name, known, arguments, on_receiver).map_err(Fault::from)
     }
 
     /// A macro such as `all` or `map`, as the parser writes it out.
@@ -207,7 +207,7 @@ impl<'s> Scope<'s> {
 ///
 /// # Errors
 /// When none of them takes such.
-pub(super) fn called<'s>(
+pub(super) fn resolve_overload<'s>(
     name: &str,
     known: &[Overload],
     mut arguments: Vec<Type<'s>>,

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
 use coracle_api::schema::{Node, Schema, Type as Json};
 
-use super::check::{called, common, member};
+use super::check::{common, member, resolve_overload};
 use super::functions::overloads;
 use super::types::{Type, format, unescape};
 use functions::Range;
@@ -378,7 +378,7 @@ impl<'s> Scope<'s> {
                 found @ Type::Optional(_) => found,
                 found => Type::Optional(Box::new(found)),
             },
-            _ => called(name, known, types, target.is_some()).unwrap_or_default(),
+            _ => resolve_overload(name, known, types, target.is_some()).unwrap_or_default(),
         };
         let arguments = if target.is_some() { values.split_first() } else { None };
         let (receiver, arguments) =

@@ -5,7 +5,7 @@ use cel::common::ast::{
     MapExpr, SelectExpr, StructExpr, operators,
 };
 
-use super::macros::{bind, call, ident, inside, literal, on};
+use super::macros::{bind, call, ident, literal, on, subexpressions};
 
 /// A key and its value, or a place and its item.
 const ENTRY: &str = "@entry";
@@ -19,7 +19,7 @@ pub(super) fn lower(expression: &mut IdedExpr) {
         expression.expr = Expr::Ident(format!("authorizer.{}", select.field));
         return;
     }
-    inside(&mut expression.expr).into_iter().for_each(lower);
+    subexpressions(&mut expression.expr).into_iter().for_each(lower);
     expression.expr = match std::mem::take(&mut expression.expr) {
         Expr::Struct(literal) => fields(literal),
         Expr::Select(select) => selected(select),

@@ -18,7 +18,7 @@ const UNSORTED: &str = "@unsorted";
 /// # Errors
 /// When something else is where the name of a variable should be.
 pub(super) fn expand(expression: &mut IdedExpr) -> Result<(), String> {
-    inside(&mut expression.expr).into_iter().try_for_each(expand)?;
+    subexpressions(&mut expression.expr).into_iter().try_for_each(expand)?;
     if let Expr::Call(call) = &mut expression.expr
         && call.target.is_some()
         && is_macro(&call.func_name, call.args.len())
@@ -40,7 +40,7 @@ pub(super) fn expand_with_bindings(expression: &mut IdedExpr) -> Result<(), Stri
 }
 
 fn expand_bindings(expression: &mut IdedExpr) -> Result<(), String> {
-    inside(&mut expression.expr).into_iter().try_for_each(expand_bindings)?;
+    subexpressions(&mut expression.expr).into_iter().try_for_each(expand_bindings)?;
     if let Expr::Call(call) = &mut expression.expr
         && call.func_name == "bind"
         && matches!(call.target.as_deref(), Some(IdedExpr { expr: Expr::Ident(space), .. }) if space == "cel")
@@ -57,7 +57,7 @@ fn expand_bindings(expression: &mut IdedExpr) -> Result<(), String> {
 }
 
 /// The expressions directly within another.
-pub(super) fn inside(expression: &mut Expr) -> Vec<&mut IdedExpr> {
+pub(super) fn subexpressions(expression: &mut Expr) -> Vec<&mut IdedExpr> {
     match expression {
         Expr::Call(call) => call.target.as_deref_mut().into_iter().chain(&mut call.args).collect(),
         Expr::Comprehension(one) => {

@@ -89,12 +89,12 @@ pub struct Program {
     /// In the form that can be evaluated.
     code: IdedExpr,
     /// What its result is, as far as is known.
-    pub result: Kind,
+    pub result: OutputType,
 }
 
 /// The type of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OutputType {
     /// True or false.
     Bool,
     /// Text.
@@ -107,7 +107,7 @@ pub enum Kind {
     Other(String),
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for OutputType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Bool => "bool",
@@ -119,7 +119,7 @@ impl fmt::Display for Kind {
     }
 }
 
-impl From<&Type<'_>> for Kind {
+impl From<&Type<'_>> for OutputType {
     fn from(ty: &Type<'_>) -> Self {
         match ty {
             Type::Bool => Self::Bool,
@@ -147,9 +147,9 @@ fn checked<'s>(
     expand: fn(&mut IdedExpr) -> Result<(), String>,
 ) -> Result<(IdedExpr, Type<'s>), String> {
     let failed = |place: Option<SourcePosition>, why: &str| {
-        format!("compilation failed: {}", position::shown(source, place, why))
+        format!("compilation failed: {}", position::format_error(source, place, why))
     };
-    let mended = tokens::mended(source);
+    let mended = tokens::without_double_negations(source);
     let mended = mended.map_err(|(at, why)| failed(at.and_then(|at| position::at(source, at)), &why))?;
     let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&mended));
     let parsed = parsed.map_err(|_| "compilation failed: the expression cannot be read".to_owned())?;
@@ -184,7 +184,7 @@ impl Program {
     fn of(expression: IdedExpr, ty: &Type<'_>) -> Self {
         let mut code = expression.clone();
         lower::lower(&mut code);
-        Self { expression, code, result: Kind::from(ty) }
+        Self { expression, code, result: OutputType::from(ty) }
     }
 
     /// Whether the expression names a variable.
@@ -345,7 +345,7 @@ mod tests {
         let program = Program::compile_binding(source, &[("self", Type::Dyn)]).unwrap();
         let value =
             program.evaluate(&[("self", dynamic(&object))], &[("self", &object)], &mut Budget::default());
-        assert_eq!((value, &program.result), (Ok(CelValue::Bool(true)), &Kind::Bool));
+        assert_eq!((value, &program.result), (Ok(CelValue::Bool(true)), &OutputType::Bool));
         assert!(Program::compile_binding("cel.bind(1, 2, 3)", &[]).is_err());
         assert!(Program::compile(source, &[("self", Type::Dyn)]).unwrap_err().contains("'cel'"));
     }

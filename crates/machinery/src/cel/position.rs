@@ -14,7 +14,7 @@ const TOO_LARGE: &str = "99999999999999999999";
 pub(super) type SourcePosition = (usize, usize);
 
 /// A message with the place that it is about, if that is known.
-pub(super) fn shown(source: &str, place: Option<SourcePosition>, why: &str) -> String {
+pub(super) fn format_error(source: &str, place: Option<SourcePosition>, why: &str) -> String {
     let Some((line, column)) = place else { return format!("ERROR: <input>: {why}") };
     let text = source.split('\n').nth(line.saturating_sub(1)).unwrap_or_default().replace('\t', " ");
     let is_wide = |letter: char| letter.len_utf8() > 1;
@@ -32,7 +32,7 @@ pub(super) fn of_errors(source: &str, errors: &ParseErrors) -> String {
     let told = told.map(|error| {
         let place = (usize::try_from(error.pos.0), usize::try_from(error.pos.1));
         let place = if let (Ok(line @ 1..), Ok(column)) = place { Some((line, column)) } else { None };
-        shown(source, place, &error.msg)
+        format_error(source, place, &error.msg)
     });
     told.collect::<Vec<_>>().join("\n")
 }

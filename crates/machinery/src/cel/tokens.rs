@@ -38,7 +38,7 @@ static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
 ///
 /// # Errors
 /// When something in it is no token, with the number of bytes before that; and when it has too many links.
-pub(super) fn mended(source: &str) -> Result<String, (Option<usize>, String)> {
+pub(super) fn without_double_negations(source: &str) -> Result<String, (Option<usize>, String)> {
     let mut out = String::with_capacity(source.len());
     let (mut links, mut is_after_value) = (0, false);
     // Where the sign is that the next value has so far.
@@ -92,7 +92,7 @@ mod tests {
             (r#""""!!"x" """ + '\'--'"#, r#""""!!"x" """ + '\'--'"#),
         ];
         for (source, want) in rows {
-            assert_eq!(mended(source).unwrap(), want, "{source}");
+            assert_eq!(without_double_negations(source).unwrap(), want, "{source}");
         }
     }
 
@@ -102,8 +102,8 @@ mod tests {
         for source in
             ["a # b", "'a", r"'\q'", "a = b", &chain(".a"), &chain("[0]"), &chain(" + a"), &chain(" in a")]
         {
-            assert!(mended(source).is_err(), "{source:.20}");
+            assert!(without_double_negations(source).is_err(), "{source:.20}");
         }
-        assert!(mended(&format!("a in [{}]", "'x, y', ".repeat(2 * LINKS_MAX))).is_ok());
+        assert!(without_double_negations(&format!("a in [{}]", "'x, y', ".repeat(2 * LINKS_MAX))).is_ok());
     }
 }

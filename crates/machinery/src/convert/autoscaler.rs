@@ -32,7 +32,7 @@ const CONDITION: &str = "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondit
 const SCALING: &str = "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerBehavior";
 
 impl Conversion for Autoscaler {
-    fn show(&self, mut stored: Value) -> Result<Value, Status> {
+    fn to_served(&self, mut stored: Value) -> Result<Value, Status> {
         let (spec, status) = (take(&mut stored, "spec"), take(&mut stored, "status"));
         let mut notes: Vec<(&str, String)> = Vec::new();
         let (own, others) = processor(list(&spec, "metrics"));
@@ -57,10 +57,10 @@ impl Conversion for Autoscaler {
         Ok(stored)
     }
 
-    fn store(&self, mut shown: Value) -> Result<Value, Status> {
-        let (spec, status) = (take(&mut shown, "spec"), take(&mut shown, "status"));
+    fn to_stored(&self, mut served: Value) -> Result<Value, Status> {
+        let (spec, status) = (take(&mut served, "spec"), take(&mut served, "status"));
         let note =
-            |name: &str| -> Option<Value> { serde_json::from_str(meta::annotation(&shown, name)?).ok() };
+            |name: &str| -> Option<Value> { serde_json::from_str(meta::annotation(&served, name)?).ok() };
         let read = |name: &str, of: fn(&Value) -> Value, definition: &str| -> Vec<Value> {
             let schema = schema::builtin(definition);
             note(name).and_then(|found| fitting(&found, of, schema)).unwrap_or_default()
@@ -80,11 +80,11 @@ impl Conversion for Autoscaler {
             let schema = schema::builtin(SCALING);
             schema.is_some_and(|schema| decode::fits(&mut scaling.clone(), schema)) && *scaling != json!({})
         });
-        annotate(&mut shown, Vec::new());
-        put(&mut shown, "spec", new_spec(&spec, metrics, scaling));
-        put(&mut shown, "status", new_status(&status, current, conditions));
-        meta::set_type(&mut shown, "autoscaling/v2", KIND);
-        Ok(shown)
+        annotate(&mut served, Vec::new());
+        put(&mut served, "spec", new_spec(&spec, metrics, scaling));
+        put(&mut served, "status", new_status(&status, current, conditions));
+        meta::set_type(&mut served, "autoscaling/v2", KIND);
+        Ok(served)
     }
 }
 

@@ -35,10 +35,10 @@ const ALWAYS_STORED: [Filler; 1] = [("involvedObject", || json!({}))];
 const LEFT_OUT: [&str; 2] = ["reportingController", "reportingInstance"];
 
 impl Conversion for Event {
-    fn show(&self, mut stored: Value) -> Result<Value, Status> {
+    fn to_served(&self, mut stored: Value) -> Result<Value, Status> {
         if let Some(fields) = stored.as_object_mut() {
-            for (shown, kept) in NAMES {
-                rename(fields, kept, shown);
+            for (served, kept) in NAMES {
+                rename(fields, kept, served);
             }
             for name in LEFT_OUT {
                 if fields.get(name).is_some_and(|value| value == "") {
@@ -51,15 +51,15 @@ impl Conversion for Event {
         Ok(stored)
     }
 
-    fn store(&self, mut shown: Value) -> Result<Value, Status> {
-        if let Some(fields) = shown.as_object_mut() {
-            for (shown, kept) in NAMES {
-                rename(fields, shown, kept);
+    fn to_stored(&self, mut served: Value) -> Result<Value, Status> {
+        if let Some(fields) = served.as_object_mut() {
+            for (served, kept) in NAMES {
+                rename(fields, served, kept);
             }
             complete(fields, &ALWAYS_STORED);
         }
-        meta::set_type(&mut shown, "v1", "Event");
-        Ok(shown)
+        meta::set_type(&mut served, "v1", "Event");
+        Ok(served)
     }
 }
 
@@ -86,13 +86,13 @@ mod tests {
         let stored = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m", "count": 2,
             "involvedObject": {"kind": "Pod"}, "source": {"component": "c"}, "firstTimestamp": null, "lastTimestamp": null,
             "reportingComponent": "", "reportingInstance": "", "eventTime": null, "type": "Normal"});
-        let shown = Event.show(stored.clone()).unwrap();
+        let served = Event.to_served(stored.clone()).unwrap();
         let want = json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "e"}, "note": "m",
             "deprecatedCount": 2, "regarding": {"kind": "Pod"}, "deprecatedSource": {"component": "c"},
             "deprecatedFirstTimestamp": null, "deprecatedLastTimestamp": null, "eventTime": null, "type": "Normal"});
-        assert_eq!(shown, want);
+        assert_eq!(served, want);
         // The two empty texts are defaults of the stored form.
-        let mut back = Event.store(shown).unwrap();
+        let mut back = Event.to_stored(served).unwrap();
         back["reportingComponent"] = json!("");
         back["reportingInstance"] = json!("");
         assert_eq!(back, stored);
@@ -100,11 +100,11 @@ mod tests {
 
     #[test]
     fn what_is_always_there_is_made() {
-        let stored = Event.store(json!({"metadata": {}})).unwrap();
+        let stored = Event.to_stored(json!({"metadata": {}})).unwrap();
         assert_eq!(
             stored,
             json!({"apiVersion": "v1", "kind": "Event", "metadata": {}, "involvedObject": {}})
         );
-        assert_eq!(Event.show(stored).unwrap()["deprecatedSource"], json!({}));
+        assert_eq!(Event.to_served(stored).unwrap()["deprecatedSource"], json!({}));
     }
 }

@@ -21,41 +21,41 @@ pub trait Conversion: Send + Sync {
     ///
     /// # Errors
     /// When there is none; conversions between built-in forms always succeed.
-    fn show(&self, stored: Value) -> Result<Value, Status>;
+    fn to_served(&self, stored: Value) -> Result<Value, Status>;
 
     /// The form in which an object that a client wrote is stored. It is not defaulted yet.
     ///
     /// # Errors
     /// When there is none; conversions between built-in forms always succeed.
-    fn store(&self, shown: Value) -> Result<Value, Status>;
+    fn to_stored(&self, served: Value) -> Result<Value, Status>;
 
-    /// As [`Conversion::show`], of several objects at once: for ways on which each call is dear.
+    /// As [`Conversion::to_served`], of several objects at once: for ways on which each call is dear.
     ///
     /// # Errors
     /// When there is none for one of them.
-    fn show_all(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
-        stored.into_iter().map(|object| self.show(object)).collect()
+    fn all_to_served(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
+        stored.into_iter().map(|object| self.to_served(object)).collect()
     }
 }
 
 impl<C: Conversion + ?Sized> Conversion for &C {
-    fn show(&self, stored: Value) -> Result<Value, Status> {
-        (**self).show(stored)
+    fn to_served(&self, stored: Value) -> Result<Value, Status> {
+        (**self).to_served(stored)
     }
 
-    fn store(&self, shown: Value) -> Result<Value, Status> {
-        (**self).store(shown)
+    fn to_stored(&self, served: Value) -> Result<Value, Status> {
+        (**self).to_stored(served)
     }
 
-    fn show_all(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
-        (**self).show_all(stored)
+    fn all_to_served(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
+        (**self).all_to_served(stored)
     }
 }
 
 /// A built-in resource whose objects are stored in the form of another.
 pub struct Alias {
     /// Group, version and plural of the resource.
-    pub shown: [&'static str; 3],
+    pub served: [&'static str; 3],
     /// Group, version and plural of the one whose form is stored.
     pub stored: [&'static str; 3],
     /// The way between the two.
@@ -64,12 +64,12 @@ pub struct Alias {
 
 const ALIASES: &[Alias] = &[
     Alias {
-        shown: ["autoscaling", "v1", "horizontalpodautoscalers"],
+        served: ["autoscaling", "v1", "horizontalpodautoscalers"],
         stored: ["autoscaling", "v2", "horizontalpodautoscalers"],
         conversion: &autoscaler::Autoscaler,
     },
     Alias {
-        shown: ["events.k8s.io", "v1", "events"],
+        served: ["events.k8s.io", "v1", "events"],
         stored: ["", "v1", "events"],
         conversion: &event::Event,
     },
@@ -78,7 +78,7 @@ const ALIASES: &[Alias] = &[
 /// How a built-in resource is stored, if not in its own form.
 #[must_use]
 pub fn builtin(group: &str, version: &str, plural: &str) -> Option<&'static Alias> {
-    ALIASES.iter().find(|alias| alias.shown == [group, version, plural])
+    ALIASES.iter().find(|alias| alias.served == [group, version, plural])
 }
 
 /// A built-in object in the form of another `apiVersion` that shows it, with the schema of that
@@ -92,14 +92,14 @@ pub fn between(object: &Value, api_version: &str) -> Option<(Value, &'static Sch
     }
     let way = |row: &Resource| builtin(&row.group, &row.version, &row.plural);
     let stored = match way(from) {
-        Some(alias) => alias.conversion.store(object.clone()).ok()?,
+        Some(alias) => alias.conversion.to_stored(object.clone()).ok()?,
         None => object.clone(),
     };
-    let shown = match way(to) {
-        Some(alias) => alias.conversion.show(stored).ok()?,
+    let served = match way(to) {
+        Some(alias) => alias.conversion.to_served(stored).ok()?,
         None => stored,
     };
-    Some((shown, schema::builtin(&to.schema)?))
+    Some((served, schema::builtin(&to.schema)?))
 }
 
 /// Whether a built-in kind is served in an `apiVersion`.
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn every_alias_is_a_row_and_shows_another() {
         for alias in ALIASES {
-            for [group, version, plural] in [alias.shown, alias.stored] {
+            for [group, version, plural] in [alias.served, alias.stored] {
                 let row = resource::find(group, version, plural).unwrap();
                 assert_eq!(row.storage_group(), alias.stored[0], "{group}/{version} {plural}");
             }
@@ -132,9 +132,9 @@ mod tests {
     #[test]
     fn forms_of_one_object_are_found_by_their_version() {
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m"});
-        let (shown, schema) = between(&event, "events.k8s.io/v1").unwrap();
-        assert_eq!((&shown["note"], schema.short_definition()), (&json!("m"), "Event"));
-        let (back, _) = between(&shown, "v1").unwrap();
+        let (served, schema) = between(&event, "events.k8s.io/v1").unwrap();
+        assert_eq!((&served["note"], schema.short_definition()), (&json!("m"), "Event"));
+        let (back, _) = between(&served, "v1").unwrap();
         assert_eq!(back["message"], "m");
         assert!(between(&event, "apps/v1").is_none());
         assert!(between(&json!({"apiVersion": "a.b/v1", "kind": "Kite"}), "a.b/v2").is_none());

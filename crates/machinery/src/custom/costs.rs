@@ -55,7 +55,7 @@ impl Costs {
     }
 
     /// Refuses the schema at `path` when its rules are too dear together.
-    pub fn judge(self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    pub fn validate_total(self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if self.total <= SCHEMA_MAX {
             return;
         }

@@ -328,7 +328,7 @@ pub fn check(
         "Reason": rule.get("reason"), "FieldPath": text(rule, "fieldPath"), "OptionalOldSelf": rule.get("optionalOldSelf"),
     });
     let compiled = match Program::compile(source, &variables) {
-        Ok(program) if matches!(program.result, cel::Kind::Bool | cel::Kind::Dyn) => Ok(program),
+        Ok(program) if matches!(program.result, cel::OutputType::Bool | cel::OutputType::Dyn) => Ok(program),
         Ok(_) => Err("cel expression must evaluate to a bool".to_owned()),
         Err(why) => Err(why),
     };
@@ -348,7 +348,7 @@ pub fn check(
             costs.add(program, schema, optional, count, what, errors);
         }
         let why = match compiled {
-            Ok(program) if matches!(program.result, cel::Kind::String | cel::Kind::Dyn) => None,
+            Ok(program) if matches!(program.result, cel::OutputType::String | cel::OutputType::Dyn) => None,
             Ok(_) => Some("messageExpression must evaluate to a string".to_owned()),
             Err(why) => Some(format!("messageExpression {why}")),
         };

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{at, flag, has, int, list, object_mut, text};
 
 const GROUP_PRIORITY_MAX: i64 = 20_000;
@@ -97,8 +97,8 @@ impl Kind for ApiService {
         names::path_segment(name)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Metadata, ValidationStep::Fields]
     }
 }
 

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{at, entries, flag};
 
 /// Bytes that the values of a ConfigMap or Secret may have together.
@@ -38,8 +38,13 @@ impl Kind for ConfigMap {
         frozen(new, old, &["data", "binaryData"], errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes, Look::Metadata, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::MetadataChanges,
+            ValidationStep::Changes,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+        ]
     }
 }
 

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{at, has};
 
 /// `apps/v1 ControllerRevision`.
@@ -28,7 +28,12 @@ impl Kind for ControllerRevision {
         check::immutable(new, old, "data", errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::MetadataChanges,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Changes,
+        ]
     }
 }

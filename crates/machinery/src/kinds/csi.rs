@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, naming, persistentvolumeclaim, pod, selector};
+use super::{Kind, ValidationStep, check, naming, persistentvolumeclaim, pod, selector};
 use crate::view::{at, entries, get_mut, has, int, list, text};
 
 /// Bytes that a node may have as its name towards a driver.
@@ -160,8 +160,14 @@ impl Kind for CsiNode {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Changes,
+        ]
     }
 }
 
@@ -197,8 +203,8 @@ impl Kind for CsiStorageCapacity {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -274,8 +280,8 @@ impl Kind for VolumeAttachment {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::Changes]
     }
 }
 

@@ -13,7 +13,7 @@ use x509_parser::error::X509Error;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
-use super::{Kind, Look, check, naming};
+use super::{Kind, ValidationStep, check, naming};
 use crate::view::{at, int, keep, list, list_mut, text};
 
 /// The shortest lifetime that may be asked for.
@@ -123,8 +123,8 @@ impl Kind for CertificateSigningRequest {
         vec![("spec.signerName", text(object, "spec.signerName").to_owned())]
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, counts, lifecycle};
+use super::{Kind, ValidationStep, check, counts, lifecycle};
 use crate::view::{at, flag, has, list, list_mut, object_mut, text};
 
 mod approval;
@@ -43,7 +43,7 @@ impl Kind for CustomResourceDefinition {
         spec.entry("conversion").or_insert_with(|| json!({"strategy": "None"}));
         for version in list_mut(object, "spec.versions") {
             if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
-                schema::settle(schema);
+                schema::normalize(schema);
             }
         }
         if has(object, "status") && list(object, "status.storedVersions").is_empty() {
@@ -85,9 +85,9 @@ impl Kind for CustomResourceDefinition {
         accepted_names(new, errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
         // What is wrong with the fields depends on what was there before.
-        &[Look::MetadataChanges, Look::Changes]
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 
     fn has_status(&self) -> bool {
@@ -162,13 +162,13 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     }
     check::enumerated(spec, "scope", &["Cluster", "Namespaced"], &path, errors);
     let versions = Versions::new(definition, old);
-    versions.each(&path, errors);
+    versions.validate_each(&path, errors);
     let (names, at_names) = (at(spec, "names"), path.child("names"));
     for name in ["plural", "singular", "kind", "listKind"] {
         check::required(names, name, &at_names, errors);
     }
     all_names(names, &at_names, errors);
-    versions.together(&path, errors);
+    versions.validate_common(&path, errors);
     let (at_conversion, strategy) = (path.child("conversion"), text(spec, "conversion.strategy"));
     if flag(spec, "preserveUnknownFields") && !matches!(strategy, "" | "None") {
         let why = "must be None if spec.preserveUnknownFields is true";

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, counts, deployment, pod, selector, template};
+use super::{Kind, ValidationStep, check, counts, deployment, pod, selector, template};
 use crate::view::{at, object_mut, set_default, text};
 
 const GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -88,8 +88,8 @@ impl Kind for DaemonSet {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes, ValidationStep::Fields]
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{has, int, list, text};
 
 /// `core/v1 Endpoints`.
@@ -21,8 +21,8 @@ impl Kind for Endpoints {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Metadata, ValidationStep::Changes]
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, lifecycle, metadata, naming};
+use super::{Kind, ValidationStep, check, lifecycle, metadata, naming};
 use crate::view::{at, has, list, list_mut, map, text};
 
 /// Endpoints that a slice may hold.
@@ -74,8 +74,8 @@ impl Kind for EndpointSlice {
         lifecycle::differs(new, old) || meta::labels(new) != meta::labels(old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::Changes]
     }
 }
 

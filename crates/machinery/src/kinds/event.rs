@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{at, has, int, text};
 
 /// Bytes that the name of a reporter, an action or a reason may have.
@@ -88,13 +88,13 @@ impl Kind for Event {
         FIELDS.into_iter().map(|name| (name, value(name))).collect()
     }
 
-    fn create_looks(&self) -> &'static [Look] {
+    fn create_validation_steps(&self) -> &'static [ValidationStep] {
         // The metadata comes last, as of what is found right otherwise.
-        &[Look::Fields]
+        &[ValidationStep::Fields]
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Fields]
     }
 }
 
@@ -151,12 +151,12 @@ impl Kind for NewEvent {
         }
     }
 
-    fn create_looks(&self) -> &'static [Look] {
-        &[Look::Fields, Look::Metadata, Look::Changes]
+    fn create_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Fields, ValidationStep::Metadata, ValidationStep::Changes]
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Fields, ValidationStep::Changes]
     }
 }
 

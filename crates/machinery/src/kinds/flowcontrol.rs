@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, flow_fixed, lifecycle};
+use super::{Kind, ValidationStep, check, flow_fixed, lifecycle};
 use crate::view::{at, flag, has, int, list, text};
 
 /// The name of the schema and of the level that nothing limits.
@@ -61,8 +61,8 @@ impl Kind for FlowSchema {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, naming};
+use super::{Kind, ValidationStep, check, naming};
 use crate::view::{at, has, int, list, text};
 
 /// How classes were named before there was a field for it.
@@ -92,8 +92,8 @@ impl Kind for Ingress {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Metadata, ValidationStep::Fields]
     }
 
     fn has_generation(&self) -> bool {

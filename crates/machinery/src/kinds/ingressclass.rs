@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, ingress, lifecycle, naming};
+use super::{Kind, ValidationStep, check, ingress, lifecycle, naming};
 use crate::view::{at, has, text};
 
 /// Bytes that the name of a controller may have.
@@ -37,8 +37,13 @@ impl Kind for IngressClass {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes, Look::Metadata, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::MetadataChanges,
+            ValidationStep::Changes,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+        ]
     }
 }
 

@@ -4,7 +4,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, naming};
+use super::{Kind, ValidationStep, check, naming};
 use crate::view::{at, has, list, text};
 
 /// Ranges that a ServiceCIDR may have: one per address family.
@@ -45,8 +45,8 @@ impl Kind for IpAddress {
         names::canonical_ip(name)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 }
 
@@ -101,8 +101,8 @@ impl Kind for ServiceCidr {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 }
 

@@ -6,7 +6,7 @@ use coracle_api::schema::Schema;
 use coracle_api::{FieldErrors, Resource, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, metadata};
+use super::{Kind, ValidationStep, metadata};
 use crate::{defaults, view};
 
 /// Brings a new object, which has the defaults of its schema already, into the form that is stored. Name, uid
@@ -78,19 +78,19 @@ fn count_change(rules: &dyn Kind, new: &mut Value, old: &Value) {
 /// Everything that is wrong with a new object.
 pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) -> FieldErrors {
     let mut errors = Vec::new();
-    let looks = rules.create_looks();
-    for look in looks {
-        match look {
-            Look::Metadata | Look::MetadataChanges => {
+    let looks = rules.create_validation_steps();
+    for step in looks {
+        match step {
+            ValidationStep::Metadata | ValidationStep::MetadataChanges => {
                 metadata::validate(&|name| rules.name_errors(name), resource, object, &mut errors);
                 metadata::owned_finalizers(resource, object, &mut errors);
             }
-            Look::Fields => rules.validate(object, &mut errors),
-            Look::Changes => rules.validate_create(object, &mut errors),
+            ValidationStep::Fields => rules.validate(object, &mut errors),
+            ValidationStep::Changes => rules.validate_create(object, &mut errors),
         }
     }
     // Whatever a kind lets pass, an object must be found by its name.
-    if errors.is_empty() && looks.contains(&Look::Metadata) {
+    if errors.is_empty() && looks.contains(&ValidationStep::Metadata) {
         metadata::validate_name(&names::path_segment, object, &mut errors);
     } else if errors.is_empty() {
         metadata::validate(&names::path_segment, resource, object, &mut errors);
@@ -102,15 +102,15 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
 /// metadata is told by the rules of all kinds and once more by those of this one.
 pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = any_update(resource, new, old);
-    for look in rules.update_looks() {
-        match look {
-            Look::Metadata => {
+    for step in rules.update_validation_steps() {
+        match step {
+            ValidationStep::Metadata => {
                 metadata::validate(&|name| rules.name_errors(name), resource, new, &mut errors);
                 metadata::owned_finalizers(resource, new, &mut errors);
             }
-            Look::MetadataChanges => changes(resource, new, old, &mut errors),
-            Look::Fields => rules.validate_changed(new, old, &mut errors),
-            Look::Changes => rules.validate_update(new, old, &mut errors),
+            ValidationStep::MetadataChanges => changes(resource, new, old, &mut errors),
+            ValidationStep::Fields => rules.validate_changed(new, old, &mut errors),
+            ValidationStep::Changes => rules.validate_update(new, old, &mut errors),
         }
     }
     forgive(rules, old, &mut errors);

@@ -7,7 +7,7 @@ use coracle_api::quantity::{Format, Quantity};
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value, json};
 
-use super::{Kind, Look, check, resource};
+use super::{Kind, ValidationStep, check, resource};
 use crate::view::{at, entries, has, list, list_mut, map, text};
 
 const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
@@ -38,8 +38,8 @@ impl Kind for LimitRange {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

@@ -76,7 +76,7 @@ pub use lifecycle::{
 };
 pub use priorityclass::is_system_class;
 pub use scale::{scale_of, set_scale, validate_scale};
-pub use service::settle_families;
+pub use service::init_ip_families;
 
 /// The rules of a kind. Every method has the answer of a kind without rules of its own.
 pub trait Kind: Sync {
@@ -125,16 +125,16 @@ pub trait Kind: Sync {
     /// Finds what is wrong with a write of another part.
     fn validate_part_update(&self, _part: &str, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
-    /// How a new object is looked at, in order; [`Look::Changes`] stands for the rules that only new
+    /// How a new object is looked at, in order; [`ValidationStep::Changes`] stands for the rules that only new
     /// objects have.
-    fn create_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::Changes]
+    fn create_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::Changes]
     }
 
     /// How an update is looked at, in order. Some of kube-apiserver's validations look at the same
     /// thing twice, and clients see every cause.
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Fields, ValidationStep::Changes]
     }
 
     /// Whether the status is written through a subresource only.
@@ -191,7 +191,7 @@ pub trait Kind: Sync {
 
 /// One look at an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum ValidationStep {
     /// The new metadata, as if the object were new.
     Metadata,
     /// What changed in the metadata, and the rest of it.
@@ -202,7 +202,7 @@ pub enum Look {
     Changes,
 }
 
-impl Look {
+impl ValidationStep {
     /// As if the object were new.
     const ANEW: &'static [Self] = &[Self::Metadata, Self::Fields];
     /// As if the object were new, and what changed in it.

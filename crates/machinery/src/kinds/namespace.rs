@@ -4,7 +4,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, metadata};
+use super::{Kind, ValidationStep, check, metadata};
 use crate::view::{keep, list, object_mut, text};
 
 const LABEL: &str = "kubernetes.io/metadata.name";
@@ -69,8 +69,8 @@ impl Kind for Namespace {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::MetadataChanges]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::MetadataChanges]
     }
 
     fn has_status(&self) -> bool {

@@ -6,7 +6,7 @@ use coracle_api::names::{self, Cidr};
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, selector};
+use super::{Kind, ValidationStep, check, selector};
 use crate::view::{at, has, int, list, text};
 
 /// The sides of traffic that a policy may be about.
@@ -54,8 +54,8 @@ impl Kind for NetworkPolicy {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::FIELDS_TWICE
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::FIELDS_TWICE
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, resource};
+use super::{Kind, ValidationStep, check, resource};
 use crate::decode::{go_name, json_document};
 use crate::view::{at, entries, flag, has, int, keep, list, object_mut, text};
 
@@ -100,8 +100,8 @@ impl Kind for Node {
         self.validate_update(new, old, errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 
     fn has_status(&self) -> bool {

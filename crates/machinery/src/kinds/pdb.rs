@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, counts, deployment, selector};
+use super::{Kind, ValidationStep, check, counts, deployment, selector};
 use crate::view::{at, has, list};
 
 /// `policy/v1 PodDisruptionBudget`.
@@ -50,7 +50,7 @@ impl Kind for PodDisruptionBudget {
         names::path_segment(name)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Fields]
     }
 }

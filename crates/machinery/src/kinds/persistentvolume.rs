@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::persistentvolumeclaim::{OLD_CLASS, access_modes};
-use super::{Kind, Look, check, pod, resource};
+use super::{Kind, ValidationStep, check, pod, resource};
 use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
 mod sources;
@@ -66,7 +66,7 @@ impl Kind for PersistentVolume {
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         mount_options(new, errors);
         let (after, before) = (at(new, "spec"), at(old, "spec"));
-        if !sources::stay(after, before) {
+        if !sources::are_unchanged(after, before) {
             let why = "spec.persistentvolumesource is immutable after creation";
             errors.push(FieldError::forbidden("spec.persistentvolumesource", why));
         }
@@ -82,8 +82,14 @@ impl Kind for PersistentVolume {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Changes,
+        ]
     }
 
     fn has_status(&self) -> bool {

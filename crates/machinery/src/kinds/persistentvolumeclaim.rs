@@ -6,7 +6,7 @@ use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, metadata, resource, selector};
+use super::{Kind, ValidationStep, check, metadata, resource, selector};
 use crate::view::{at, entries, get_mut, has, keep, list, text};
 
 /// The annotation that was a claim's storage class once.
@@ -90,8 +90,8 @@ impl Kind for PersistentVolumeClaim {
         validate_status(at(new, "status"), errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 
     fn has_status(&self) -> bool {

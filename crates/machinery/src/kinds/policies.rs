@@ -8,7 +8,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::expressions::{DeclaredVariables, ResultType};
-use super::{Kind, Look, check, counts, lifecycle, match_rules};
+use super::{Kind, ValidationStep, check, counts, lifecycle, match_rules};
 use crate::view::{at, has, list, text};
 
 /// Audit annotations that a policy may make.
@@ -88,8 +88,8 @@ impl Kind for Policy {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, lifecycle, match_rules, policies, selector};
+use super::{Kind, ValidationStep, check, lifecycle, match_rules, policies, selector};
 use crate::view::{at, has, list, text};
 
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
@@ -52,8 +52,8 @@ impl Kind for Binding {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

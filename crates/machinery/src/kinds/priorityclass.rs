@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
 
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{has, int};
 
 /// The highest value that users may give.
@@ -55,7 +55,7 @@ impl Kind for PriorityClass {
         false
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 }

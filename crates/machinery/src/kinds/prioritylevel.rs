@@ -5,7 +5,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
 
 use super::flowcontrol::{EXEMPT, conditions};
-use super::{Kind, Look, flow_fixed, lifecycle};
+use super::{Kind, ValidationStep, flow_fixed, lifecycle};
 use crate::view::{at, int, text};
 
 const QUEUES_MAX: i64 = 10_000_000;
@@ -75,8 +75,8 @@ impl Kind for PriorityLevel {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, selector};
+use super::{Kind, ValidationStep, check, selector};
 use crate::view::{at, has, list, list_mut, object_mut, set_default, text};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -42,8 +42,8 @@ impl Kind for Role {
         names::path_segment(name)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::Fields, Look::MetadataChanges]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::MetadataChanges]
     }
 }
 
@@ -136,8 +136,8 @@ impl Kind for Binding {
         names::path_segment(name)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 }
 

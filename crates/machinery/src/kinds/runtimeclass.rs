@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look, check, metadata, pod};
+use super::{Kind, ValidationStep, check, metadata, pod};
 use crate::view::{at, entries, list, text};
 
 /// `node.k8s.io/v1 RuntimeClass`.
@@ -37,8 +37,8 @@ impl Kind for RuntimeClass {
         check::immutable(new, old, "handler", errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value};
 
 use super::config::{DATA_BYTES_MAX, decoded_bytes, frozen};
-use super::{Kind, Look, check};
+use super::{Kind, ValidationStep, check};
 use crate::view::{at, entries, object_mut, text};
 
 /// `core/v1 Secret`.
@@ -46,8 +46,13 @@ impl Kind for Secret {
         frozen(new, old, &["data"], errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes, Look::Metadata, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::MetadataChanges,
+            ValidationStep::Changes,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+        ]
     }
 
     fn field_names(&self) -> &'static [&'static str] {

@@ -3,7 +3,7 @@
 use coracle_api::meta;
 use serde_json::{Map, Value};
 
-use super::{Kind, Look};
+use super::{Kind, ValidationStep};
 use crate::view::list_mut;
 
 const ENFORCED: &str = "kubernetes.io/enforce-mountable-secrets";
@@ -20,8 +20,8 @@ impl Kind for ServiceAccount {
         names_only(new);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Metadata]
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

@@ -83,15 +83,15 @@ impl Kind for StatefulSet {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        self::spec(at(object, "spec"), Look::New, errors);
+        self::spec(at(object, "spec"), Strictness::New, errors);
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         // A template that was refused before, by newer rules, does not keep the rest from changing.
         let mut before = FieldErrors::new();
-        self::spec(at(old, "spec"), Look::Changed, &mut before);
-        let look = if before.is_empty() { Look::Changed } else { Look::Relaxed };
-        self::spec(at(new, "spec"), look, errors);
+        self::spec(at(old, "spec"), Strictness::Changed, &mut before);
+        let strictness = if before.is_empty() { Strictness::Changed } else { Strictness::Relaxed };
+        self::spec(at(new, "spec"), strictness, errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
@@ -142,7 +142,7 @@ fn fixed(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// How a spec is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum Strictness {
     /// With all rules.
     New,
     /// Without the rules of what cannot change.
@@ -151,7 +151,7 @@ enum Look {
     Relaxed,
 }
 
-fn spec(spec: &Value, look: Look, errors: &mut FieldErrors) {
+fn spec(spec: &Value, strictness: Strictness, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     match text(spec, "podManagementPolicy") {
         "OrderedReady" | "Parallel" => {}
@@ -167,7 +167,7 @@ fn spec(spec: &Value, look: Look, errors: &mut FieldErrors) {
         let place = path.child("persistentVolumeClaimRetentionPolicy");
         check::one_of(retention, name, &["Retain", "Delete"], &place, errors);
     }
-    if look == Look::New {
+    if strictness == Strictness::New {
         let at_claims = path.child("volumeClaimTemplates");
         for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
             let item = at_claims.index(i);
@@ -178,13 +178,13 @@ fn spec(spec: &Value, look: Look, errors: &mut FieldErrors) {
     check::not_negative(spec, "minReadySeconds", &path, errors);
     check::not_negative(at(spec, "ordinals"), "start", &path.child("ordinals"), errors);
     let service = text(spec, "serviceName");
-    if look == Look::New && !service.is_empty() {
+    if strictness == Strictness::New && !service.is_empty() {
         check::all(service, names::dns1123_label(service), &path.child("serviceName"), errors);
     }
     let at_template = path.child("template");
     if selector::workload(spec, "statefulset", "", &path, errors) {
         let template = as_used(spec);
-        if look != Look::Relaxed {
+        if strictness != Strictness::Relaxed {
             template::validate(&template, &at_template, errors);
         }
         template::own_metadata(&template, &at_template, errors);

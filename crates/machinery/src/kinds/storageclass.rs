@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::{Kind, Look, check, naming, pod};
+use super::{Kind, ValidationStep, check, naming, pod};
 use crate::view::{at, entries, list, map, text};
 
 /// Bytes that the parameters of a class may have.
@@ -36,8 +36,8 @@ impl Kind for StorageClass {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -74,8 +74,8 @@ impl Kind for VolumeAttributesClass {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 }
 

@@ -7,7 +7,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::expressions::DeclaredVariables;
-use super::{Kind, Look, check, lifecycle, match_rules, naming, selector};
+use super::{Kind, ValidationStep, check, lifecycle, match_rules, naming, selector};
 use crate::view::{at, has, int, list, text};
 
 /// Seconds that a webhook may take.
@@ -57,8 +57,8 @@ impl Kind for Configuration {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW
     }
 }
 

@@ -19,7 +19,7 @@ use super::owned::owned;
 use super::prune::prune;
 use super::reset::strip;
 use super::set::Set;
-use super::update::{Writer, lose, track};
+use super::update::{Writer, release_changed_fields, track};
 use crate::convert;
 
 /// The manager of what was there before the first application.
@@ -144,7 +144,7 @@ impl Application<'_> {
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
-        lose(&mut managers, &changes);
+        release_changed_fields(&mut managers, &changes);
         let fields = strip(stated);
         // An application that changes nothing leaves no time behind.
         let time = if object == *self.live { last.and_then(|owner| owner.time) } else { self.writer.time() };
@@ -180,9 +180,9 @@ impl Application<'_> {
     fn conflicts(&self, managers: &Managers, changes: &Changes) -> Vec<Conflict> {
         let mut conflicts = Vec::new();
         for (id, owner) in &managers.0 {
-            let fields = owner.fields.intersection(changes.found(&owner.api_version));
+            let fields = owner.fields.intersection(changes.in_version(&owner.api_version));
             if !fields.is_empty() {
-                conflicts.push(Conflict { manager: id.shown(&owner.api_version), fields });
+                conflicts.push(Conflict { manager: id.display_name(&owner.api_version), fields });
             }
         }
         conflicts

@@ -53,12 +53,12 @@ impl Changes {
     }
 
     /// What is new or has another value, in the writer's form.
-    pub(super) fn into_own(self) -> Set {
+    pub(super) fn into_writer_version(self) -> Set {
         self.own.found
     }
 
     /// What is new or has another value, in the form of a version.
-    pub(super) fn found(&self, api_version: &str) -> &Set {
+    pub(super) fn in_version(&self, api_version: &str) -> &Set {
         &self.form(api_version).found
     }
 

@@ -72,7 +72,7 @@ fn everything(value: &Value, place: FieldContext<'_>) -> Branch {
             let mut parts = place.parts();
             for (name, value) in fields(Some(value)).into_iter().flatten() {
                 let part = parts.next(name);
-                below.push(part.element(name), everything(value, part.place()));
+                below.push(part.element(name), everything(value, part.context()));
             }
         }
         form @ (Form::Set | Form::Items(..)) => {
@@ -137,7 +137,7 @@ fn walk_fields(old: &Value, new: &Value, place: FieldContext<'_>) -> Diff {
             (Some(before), None) => after = part.absent(before),
             _ => {}
         }
-        diff.push(part.element(name), walk(before, after, part.place()));
+        diff.push(part.element(name), walk(before, after, part.context()));
     }
     diff
 }

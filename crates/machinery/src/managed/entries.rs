@@ -53,7 +53,7 @@ impl Id {
     }
 
     /// How conflicts name the manager; `api_version` is that of the entry.
-    pub(super) fn shown(&self, api_version: &str) -> String {
+    pub(super) fn display_name(&self, api_version: &str) -> String {
         let mut shown = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
             shown.push_str(&format!(" with subresource {:?}", self.subresource));

@@ -116,12 +116,15 @@ impl<'a> FieldContext<'a> {
 
     /// The place of a field.
     pub(super) fn child(self, name: &str) -> Self {
-        Member { whole: self, field: self.schema.and_then(|schema| schema.field(name)) }.place()
+        Member { whole: self, field: self.schema.and_then(|schema| schema.field(name)) }.context()
     }
 
     /// The parts of an object here.
-    pub(super) fn parts(self) -> Parts<'a> {
-        Parts { whole: self, fields: self.schema.map(|schema| schema.fields.as_slice()).unwrap_or_default() }
+    pub(super) fn parts(self) -> FieldCursor<'a> {
+        FieldCursor {
+            whole: self,
+            fields: self.schema.map(|schema| schema.fields.as_slice()).unwrap_or_default(),
+        }
     }
 
     /// The place of a list's items.
@@ -145,13 +148,13 @@ impl<'a> FieldContext<'a> {
 
 /// The parts of an object, which are asked for in the order of their names, so that one walk over the
 /// schema's fields finds them all.
-pub(super) struct Parts<'a> {
+pub(super) struct FieldCursor<'a> {
     whole: FieldContext<'a>,
     /// The fields that do not sort before the last name that was asked for.
     fields: &'a [Field],
 }
 
-impl<'a> Parts<'a> {
+impl<'a> FieldCursor<'a> {
     /// Fields that are passed one by one before the rest is searched: a custom resource may have
     /// thousands, of which each item of a long list names the last.
     const NEAR: usize = 8;
@@ -178,7 +181,7 @@ pub(super) struct Member<'a> {
 
 impl<'a> Member<'a> {
     /// The place of its value.
-    pub(super) fn place(self) -> FieldContext<'a> {
+    pub(super) fn context(self) -> FieldContext<'a> {
         let additional = || self.whole.schema.and_then(|schema| schema.additional.as_ref());
         match self.field.map(|field| &field.node).or_else(additional) {
             Some(node) => self.whole.at(node.schema()),

@@ -34,7 +34,7 @@ pub use apply::{apply, check_statement, unfit};
 pub use atomics::atomics;
 pub use reset::Reset;
 pub use scale::{apply_scale, update_scale};
-pub use text::{read, unfold};
+pub use text::{parse_fields_v1, read};
 pub use update::{Writer, same_but_times, update};
 
 #[cfg(test)]

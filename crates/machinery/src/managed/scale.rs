@@ -52,7 +52,10 @@ pub fn apply_scale(
             .0
             .iter()
             .filter(|(_, owner)| owner.fields.has_fields(path))
-            .map(|(id, _)| Conflict { manager: id.shown(SCALE_VERSION), fields: Set::of_fields(IN_SCALE) })
+            .map(|(id, _)| Conflict {
+                manager: id.display_name(SCALE_VERSION),
+                fields: Set::of_fields(IN_SCALE),
+            })
             .collect();
         if !force && !conflicts.is_empty() {
             return Err(refusal(&conflicts));

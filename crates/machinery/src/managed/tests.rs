@@ -57,7 +57,7 @@ fn run_apply(
 /// `manager operation second {fields of data}` per entry.
 fn entries(object: &Value) -> Vec<String> {
     let mut object = object.clone();
-    unfold(&mut object);
+    parse_fields_v1(&mut object);
     let list =
         object.pointer("/metadata/managedFields").and_then(Value::as_array).cloned().unwrap_or_default();
     list.iter()

@@ -3,7 +3,7 @@
 //! What managers own is half of the JSON of many objects, and only this module looks at it. So an
 //! object that the server works on has the JSON of each set as one string, as kube-apiserver keeps it
 //! as bytes: [`read`] leaves it so, every write of managers makes it so, and the store gets what it stands
-//! for. Whoever else is to see such an object gets it by way of [`unfold`].
+//! for. Whoever else is to see such an object gets it by way of [`parse_fields_v1`].
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ pub fn read(json: &[u8]) -> Result<Value, serde_json::Error> {
 }
 
 /// Makes JSON objects of all `fieldsV1` that are text.
-pub fn unfold(object: &mut Value) {
+pub fn parse_fields_v1(object: &mut Value) {
     let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
     let entries = managers.and_then(Value::as_array_mut);
     for fields in entries.into_iter().flatten().filter_map(|entry| entry.get_mut("fieldsV1")) {
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(folded["metadata"]["managedFields"][0]["fieldsV1"], r#"{"f:data":{"f:\"":{}}}"#);
         assert_eq!(folded["fieldsV1"], object["fieldsV1"]);
         let mut shown = folded;
-        unfold(&mut shown);
+        parse_fields_v1(&mut shown);
         assert_eq!(shown, object);
     }
 

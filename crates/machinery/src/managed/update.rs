@@ -68,8 +68,8 @@ pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Wr
 /// Gives the writer what it changed.
 pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &Schema, writer: &Writer<'_>) {
     let changes = Changes::find(old, new, schema, writer, managers);
-    lose(managers, &changes);
-    let taken = changes.into_own();
+    release_changed_fields(managers, &changes);
+    let taken = changes.into_writer_version();
     if !taken.is_empty() {
         let time = writer.time();
         let owner = managers.0.entry(writer.id(Operation::Update)).or_insert_with(|| Owner {
@@ -85,7 +85,7 @@ pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &
 }
 
 /// Takes what changed from everybody.
-pub(super) fn lose(managers: &mut Managers, changes: &Changes) {
+pub(super) fn release_changed_fields(managers: &mut Managers, changes: &Changes) {
     managers.0.values_mut().for_each(|owner| changes.take_from(owner));
     managers.drop_empty();
 }

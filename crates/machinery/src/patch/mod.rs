@@ -41,7 +41,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), String> {
 }
 
 /// A strategic merge patch as refusals of what it makes show it.
-pub fn shown(patch: &Value) -> String {
+pub fn format_for_error(patch: &Value) -> String {
     go::text(patch)
 }
 

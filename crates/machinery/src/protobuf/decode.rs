@@ -35,7 +35,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 /// The error of a field with another wire type than its own; Go's names begin with a capital.
-pub(super) fn wrong(field: &str, wire: Wire<'_>) -> DecodeError {
+pub(super) fn wrong_wire_type(field: &str, wire: Wire<'_>) -> DecodeError {
     let mut letters = field.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());
     let field = first.into_iter().chain(letters).collect();
@@ -66,7 +66,10 @@ impl Walk {
                 Shape::Inlined => match (wire, field.ty.message()) {
                     (Wire::Bytes(bytes), Some(inlined)) => self.fields(bytes, inlined, into, depth)?,
                     (_, Some(inlined)) => {
-                        return Err(wrong(inlined.name.rsplit('.').next().unwrap_or_default(), wire));
+                        return Err(wrong_wire_type(
+                            inlined.name.rsplit('.').next().unwrap_or_default(),
+                            wire,
+                        ));
                     }
                     (_, None) => {}
                 },
@@ -130,13 +133,13 @@ impl Walk {
         into: &mut Map<String, Value>,
         depth: usize,
     ) -> Result<(), DecodeError> {
-        let Wire::Bytes(bytes) = wire else { return Err(wrong(field.name, wire)) };
+        let Wire::Bytes(bytes) = wire else { return Err(wrong_wire_type(field.name, wire)) };
         let (mut key, mut value) = (String::new(), Wire::Bytes(&[]));
         let mut reader = Reader::new(bytes, field.name);
         while let Some((number, wire)) = reader.next()? {
             match (number, wire) {
                 (1, Wire::Bytes(bytes)) => key = text(bytes),
-                (1, _) => return Err(wrong(field.name, wire)),
+                (1, _) => return Err(wrong_wire_type(field.name, wire)),
                 (2, wire) => value = wire,
                 _ => {}
             }
@@ -178,7 +181,7 @@ impl Walk {
                 }
                 Value::Object(map)
             }
-            (_, wire) => return Err(wrong(field.name, wire)),
+            (_, wire) => return Err(wrong_wire_type(field.name, wire)),
         })
     }
 
@@ -189,7 +192,7 @@ impl Walk {
         while let Some((number, wire)) = reader.next()? {
             match (number, wire) {
                 (1, Wire::Bytes(bytes)) => raw = bytes,
-                (1, _) => return Err(wrong("raw", wire)),
+                (1, _) => return Err(wrong_wire_type("raw", wire)),
                 _ => {}
             }
         }
@@ -228,7 +231,7 @@ impl Walk {
                 }
                 (Type::SchemaOrList, 2, Wire::Bytes(bytes)) => list.push(self.crd_schema(bytes, depth + 1)?),
                 (Type::SchemaOrStrings, 2, Wire::Bytes(bytes)) => list.push(Value::String(text(bytes))),
-                (_, 1 | 2, wire) => return Err(wrong("schema", wire)),
+                (_, 1 | 2, wire) => return Err(wrong_wire_type("schema", wire)),
                 _ => {}
             }
         }

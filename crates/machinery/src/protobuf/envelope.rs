@@ -42,8 +42,8 @@ pub fn open(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
         match (number, wire) {
             (1, Wire::Bytes(bytes)) => type_meta(bytes, &mut envelope)?,
             (2, Wire::Bytes(bytes)) => envelope.raw = bytes,
-            (1, _) => return Err(decode::wrong("typeMeta", wire)),
-            (2, _) => return Err(decode::wrong("raw", wire)),
+            (1, _) => return Err(decode::wrong_wire_type("typeMeta", wire)),
+            (2, _) => return Err(decode::wrong_wire_type("raw", wire)),
             // Content encoding and type: nobody uses them.
             _ => {}
         }
@@ -57,8 +57,8 @@ fn type_meta(bytes: &[u8], envelope: &mut Envelope<'_>) -> Result<(), DecodeErro
         match (number, wire) {
             (1, Wire::Bytes(bytes)) => envelope.api_version = decode::text(bytes),
             (2, Wire::Bytes(bytes)) => envelope.kind = decode::text(bytes),
-            (1, _) => return Err(decode::wrong("apiVersion", wire)),
-            (2, _) => return Err(decode::wrong("kind", wire)),
+            (1, _) => return Err(decode::wrong_wire_type("apiVersion", wire)),
+            (2, _) => return Err(decode::wrong_wire_type("kind", wire)),
             _ => {}
         }
     }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::DecodeError;
-use super::decode::{text, wrong};
+use super::decode::{text, wrong_wire_type};
 use super::wire::{Reader, Wire, put_bytes, put_number};
 
 const NANOS_PER_S: i128 = 1_000_000_000;
@@ -29,8 +29,8 @@ pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError
         match (number, wire) {
             (1, Wire::Varint(value)) => seconds = value as i64,
             (2, Wire::Varint(value)) => nanos = value as i32,
-            (1, _) => return Err(wrong("seconds", wire)),
-            (2, _) => return Err(wrong("nanos", wire)),
+            (1, _) => return Err(wrong_wire_type("seconds", wire)),
+            (2, _) => return Err(wrong_wire_type("nanos", wire)),
             _ => {}
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn read_quantity(bytes: &[u8]) -> Result<Value, DecodeError> {
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
             (1, Wire::Bytes(bytes)) => quantity = text(bytes),
-            (1, _) => return Err(wrong("string", wire)),
+            (1, _) => return Err(wrong_wire_type("string", wire)),
             _ => {}
         }
     }
@@ -96,9 +96,9 @@ pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
             (1, Wire::Varint(value)) => is_text = value as i64 == 1,
             (2, Wire::Varint(value)) => number = value as i32,
             (3, Wire::Bytes(bytes)) => words = text(bytes),
-            (1, _) => return Err(wrong("type", wire)),
-            (2, _) => return Err(wrong("intVal", wire)),
-            (3, _) => return Err(wrong("strVal", wire)),
+            (1, _) => return Err(wrong_wire_type("type", wire)),
+            (2, _) => return Err(wrong_wire_type("intVal", wire)),
+            (3, _) => return Err(wrong_wire_type("strVal", wire)),
             _ => {}
         }
     }
@@ -131,7 +131,7 @@ pub(super) fn read_strings(bytes: &[u8]) -> Result<Vec<Value>, DecodeError> {
     while let Some((number, wire)) = reader.next()? {
         match (number, wire) {
             (1, Wire::Bytes(bytes)) => items.push(Value::String(text(bytes))),
-            (1, _) => return Err(wrong("items", wire)),
+            (1, _) => return Err(wrong_wire_type("items", wire)),
             _ => {}
         }
     }

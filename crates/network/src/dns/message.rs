@@ -190,7 +190,7 @@ impl Question {
     }
 
     /// Asks what the last of the aliases in `response` leads to.
-    pub(super) fn about(target: &Name, kind: RecordType, response: Response) -> Self {
+    pub(super) fn follow_alias(target: &Name, kind: RecordType, response: Response) -> Self {
         let mut message = Message::new(0, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(QuestionEntry::query(target.clone(), kind));

@@ -66,7 +66,7 @@ pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Re
         _ if kind == RecordType::CNAME => drop(response.add_aliases(&name, &aliases[..1])),
         Answer::Outside if wants_address => {
             if let Some(target) = response.add_aliases(&name, &aliases) {
-                return Reply::Ask(Question::about(&target, kind, response));
+                return Reply::Ask(Question::follow_alias(&target, kind, response));
             }
         }
         // Aliases without an address at their end would be of no use.

@@ -41,7 +41,7 @@ impl Upstream {
 
     /// The first answer that comes, if one does in time. `needs_all` has one asked for by TCP that was too long for
     /// a datagram.
-    pub(crate) async fn ask(&self, question: &[u8], needs_all: bool) -> Option<Vec<u8>> {
+    pub(crate) async fn query(&self, question: &[u8], needs_all: bool) -> Option<Vec<u8>> {
         let mut question = question.to_owned();
         question.get_mut(..2)?.copy_from_slice(&rand::random::<u16>().to_be_bytes());
         let servers = self.servers().await;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Fabric;
 use crate::error::Error;
-use crate::load::{Counted, Held};
+use crate::load::{ConnectionGuard, WaiterGuard};
 use crate::routes::Routes;
 use crate::service::{Origin, PortRoute};
 
@@ -42,7 +42,7 @@ pub(super) struct Picker<'a, F> {
     /// Finds the Service port in a snapshot.
     find: F,
     /// The connection as load, and until when it may be held.
-    activation: Option<(Counted, Instant)>,
+    activation: Option<(ConnectionGuard, Instant)>,
     /// Since when there have been endpoints to try.
     trying_since: Option<Instant>,
 }
@@ -90,7 +90,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
     }
 
     /// What counts the connection as load for as long as it is kept.
-    pub(super) fn into_load(self) -> Option<Counted> {
+    pub(super) fn into_load(self) -> Option<ConnectionGuard> {
         self.activation.map(|(load, _)| load)
     }
 
@@ -116,7 +116,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
         }
     }
 
-    fn hold(&self) -> Option<(Held<'_>, SemaphorePermit<'_>)> {
+    fn hold(&self) -> Option<(WaiterGuard<'_>, SemaphorePermit<'_>)> {
         let of_service = self.activation.as_ref()?.0.hold(SERVICE_HELD_MAX)?;
         Some((of_service, self.fabric.inner.held_connections.try_acquire().ok()?))
     }

@@ -37,7 +37,7 @@ struct Patience {
 
 /// On whose behalf something is sent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Speaker<'a> {
+pub(crate) enum Originator<'a> {
     /// A pod of this node.
     Pod(&'a Pod),
     /// This node, as for probes.
@@ -46,7 +46,7 @@ pub(crate) enum Speaker<'a> {
     Elsewhere(IpAddr),
 }
 
-impl Speaker<'_> {
+impl Originator<'_> {
     /// Whether it may reach what the host may.
     pub(super) fn shares_host(self) -> bool {
         matches!(self, Self::Pod(pod) if pod.spec.shares_host)
@@ -75,10 +75,16 @@ impl Fabric {
     ///
     /// # Errors
     /// [`Error::ConnectionRefused`]; [`Error::TimedOut`] where nothing is known of the pod for long.
-    pub(super) async fn let_out(&self, speaker: Speaker<'_>, to: SocketAddr) -> Result<(), Error> {
-        match speaker {
+    pub(super) async fn authorize_egress(
+        &self,
+        originator: Originator<'_>,
+        to: SocketAddr,
+    ) -> Result<(), Error> {
+        match originator {
             // A Service may lead a pod to itself.
-            Speaker::Pod(pod) if pod.ip != to.ip() => self.permit(pod, egress(to, Protocol::Tcp), to).await,
+            Originator::Pod(pod) if pod.ip != to.ip() => {
+                self.permit(pod, egress(to, Protocol::Tcp), to).await
+            }
             _ => Ok(()),
         }
     }
@@ -87,8 +93,13 @@ impl Fabric {
     ///
     /// # Errors
     /// As for the way out.
-    pub(crate) async fn let_in(&self, pod: &Pod, speaker: Speaker<'_>, to: SocketAddr) -> Result<(), Error> {
-        match speaker.address() {
+    pub(crate) async fn authorize_ingress(
+        &self,
+        pod: &Pod,
+        originator: Originator<'_>,
+        to: SocketAddr,
+    ) -> Result<(), Error> {
+        match originator.address() {
             Some(peer) if peer != pod.ip => self.permit(pod, ingress(peer, to, Protocol::Tcp), to).await,
             _ => Ok(()),
         }
@@ -96,7 +107,7 @@ impl Fabric {
 
     async fn permit(&self, pod: &Pod, flow: Flow, to: SocketAddr) -> Result<(), Error> {
         let patience = Patience { refused: REFUSAL_GRACE, undecided: CONNECT_TIMEOUT };
-        match self.last_verdict(|routes| routes.policies.judge(&pod.spec, &flow), patience).await {
+        match self.last_verdict(|routes| routes.policies.evaluate(&pod.spec, &flow), patience).await {
             Verdict::Allowed => Ok(()),
             Verdict::Refused => Err(Error::ConnectionRefused(to)),
             Verdict::Undecided => Err(Error::TimedOut(to)),
@@ -104,16 +115,17 @@ impl Fabric {
     }
 
     /// Waits until it is known what a new pod is held to, but not for long: there may be no API server.
-    pub(crate) async fn settle(&self, pod: &Pod) {
+    pub(crate) async fn wait_for_policies(&self, pod: &Pod) {
         let patience = Patience { refused: Duration::ZERO, undecided: REFUSAL_GRACE };
         // Whatever is asked about the pod is decided from then on.
-        self.last_verdict(|routes| routes.judge_names(&pod.spec), patience).await;
+        self.last_verdict(|routes| routes.evaluate_external_dns(&pod.spec), patience).await;
     }
 
     /// Waits to know whether a pod may ask for names outside of the cluster.
     pub(super) async fn lets_names_out(&self, pod: &Pod) -> bool {
         let patience = Patience { refused: Duration::ZERO, undecided: CONNECT_TIMEOUT };
-        self.last_verdict(|routes| routes.judge_names(&pod.spec), patience).await == Verdict::Allowed
+        self.last_verdict(|routes| routes.evaluate_external_dns(&pod.spec), patience).await
+            == Verdict::Allowed
     }
 
     /// Judges by the policies in force, and by those of each sync that comes while there is patience.
@@ -162,11 +174,11 @@ impl Fabric {
     pub(crate) fn deliver_datagram(
         &self,
         pod: &Arc<Pod>,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         datagram: Datagram,
         to: SocketAddr,
     ) -> Result<(), Error> {
-        if let Some(peer) = speaker.address().filter(|peer| *peer != pod.ip) {
+        if let Some(peer) = originator.address().filter(|peer| *peer != pod.ip) {
             let flow = ingress(peer, to, Protocol::Udp);
             if self.judge_datagram(pod, &flow, (to.port(), datagram.from)) != Verdict::Allowed {
                 self.hold(pod, flow, datagram, to);
@@ -182,7 +194,7 @@ impl Fabric {
         let (fabric, pod) = (self.clone(), Arc::clone(pod));
         self.inner.runtime.spawn(async move {
             if fabric.permit(&pod, flow, to).await.is_ok() {
-                pod.conversations.begin((to.port(), datagram.from), Instant::now());
+                pod.conntrack.begin((to.port(), datagram.from), Instant::now());
                 // Its receiver may have gone.
                 let _ = datagram_socket::deliver(&pod, datagram, to);
             }
@@ -193,16 +205,16 @@ impl Fabric {
     /// Judges a datagram between a port of the pod and its peer. Answers to what passed do.
     fn judge_datagram(&self, pod: &Pod, flow: &Flow, ends: (u16, SocketAddr)) -> Verdict {
         let routes = self.inner.routes.load();
-        if !routes.policies.concern(&pod.spec) {
+        if !routes.policies.may_restrict(&pod.spec) {
             return Verdict::Allowed;
         }
         let now = Instant::now();
-        if pod.conversations.go_on(ends, now) {
+        if pod.conntrack.refresh(ends, now) {
             return Verdict::Allowed;
         }
-        let verdict = routes.policies.judge(&pod.spec, flow);
+        let verdict = routes.policies.evaluate(&pod.spec, flow);
         if verdict == Verdict::Allowed {
-            pod.conversations.begin(ends, now);
+            pod.conntrack.begin(ends, now);
         }
         verdict
     }

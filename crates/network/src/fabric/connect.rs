@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::activation::{Picker, ServiceCall};
-use super::{BacklogPlace, CONNECT_TIMEOUT, Fabric, Speaker};
+use super::{BacklogPlace, CONNECT_TIMEOUT, Fabric, Originator};
 use crate::error::Error;
-use crate::load::Counted;
+use crate::load::ConnectionGuard;
 use crate::pipe;
 use crate::pod::Pod;
 use crate::ports::PortLease;
@@ -24,7 +24,7 @@ use crate::stream::{Io, Stream};
 use crate::tunnel::{Header, splice};
 
 /// Where a connection from the host network leads.
-pub(crate) enum Inward {
+pub(crate) enum InboundTarget {
     /// To a pod of this node, which gets the socket itself.
     Pod { place: BacklogPlace, to: SocketAddr, from: SocketAddr },
     /// To another node, or back to the host: somebody has to carry the bytes.
@@ -55,17 +55,17 @@ impl Fabric {
             None => pod.ports.bind(source, 0)?,
         };
         let from = SocketAddr::new(source, lease.port());
-        let speaker = Speaker::Pod(pod);
+        let originator = Originator::Pod(pod);
         let (io, load) = match behind {
             Some(BehindNode::NodePort(route)) => {
                 let call = ServiceCall { origin: Origin::Internal, client: pod.ip, to };
                 let picker = Picker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
-                self.reach_service(picker, speaker, from).await?
+                self.reach_service(picker, originator, from).await?
             }
             Some(BehindNode::HostPort(target)) => {
-                (self.reach(&self.routes(), speaker, from, target).await?, None)
+                (self.reach(&self.routes(), originator, from, target).await?, None)
             }
-            None if !own => self.open(speaker, from, to).await?,
+            None if !own => self.open(originator, from, to).await?,
             None if pod.spec.shares_host && !pod.listens(to, false) => {
                 (self.connect_host(to, to).await?, None)
             }
@@ -147,7 +147,7 @@ impl Fabric {
         &self,
         to: SocketAddr,
         client: SocketAddr,
-    ) -> Result<(Inward, Option<Counted>), Error> {
+    ) -> Result<(InboundTarget, Option<ConnectionGuard>), Error> {
         let node = self.inner.config.node_ip;
         let route =
             self.routes().at_host(Protocol::Tcp, node, to).cloned().ok_or(Error::ConnectionRefused(to))?;
@@ -168,18 +168,18 @@ impl Fabric {
         policy: Policy,
         client: SocketAddr,
         target: SocketAddr,
-    ) -> Result<Inward, Error> {
+    ) -> Result<InboundTarget, Error> {
         let routes = self.routes();
         let from = match policy {
             Policy::Local => client,
             Policy::Cluster => self.node_source(),
         };
-        let speaker = Speaker::Elsewhere(client.ip());
-        if let Some((pod, to)) = self.admitted_pod(&routes, speaker, target).await? {
-            return Ok(Inward::Pod { place: self.reserve(&pod, to).await?, to, from });
+        let originator = Originator::Elsewhere(client.ip());
+        if let Some((pod, to)) = self.admitted_pod(&routes, originator, target).await? {
+            return Ok(InboundTarget::Pod { place: self.reserve(&pod, to).await?, to, from });
         }
-        let io = self.leave(&routes, speaker, from, target).await?;
-        Ok(Inward::Elsewhere(Stream::new(io, from, target, None)))
+        let io = self.leave(&routes, originator, from, target).await?;
+        Ok(InboundTarget::Elsewhere(Stream::new(io, from, target, None)))
     }
 
     /// Where a connection leads that came to a host port from the host network.
@@ -188,56 +188,56 @@ impl Fabric {
         pod: IpAddr,
         to: SocketAddr,
         from: SocketAddr,
-    ) -> Result<Inward, Error> {
+    ) -> Result<InboundTarget, Error> {
         let pod = self.local_pod(pod).ok_or(Error::ConnectionRefused(to))?;
-        self.let_in(&pod, Speaker::Elsewhere(from.ip()), to).await?;
-        Ok(Inward::Pod { place: self.reserve(&pod, to).await?, to, from })
+        self.authorize_ingress(&pod, Originator::Elsewhere(from.ip()), to).await?;
+        Ok(InboundTarget::Pod { place: self.reserve(&pod, to).await?, to, from })
     }
 
     /// Connects to a Service or an address. With the connection comes what counts it, where it is load.
     pub(super) fn open<'a>(
         &'a self,
-        speaker: Speaker<'a>,
+        originator: Originator<'a>,
         from: SocketAddr,
         to: SocketAddr,
-    ) -> BoxFuture<'a, Result<(Io, Option<Counted>), Error>> {
+    ) -> BoxFuture<'a, Result<(Io, Option<ConnectionGuard>), Error>> {
         // Compiled here, not in each crate that awaits it.
-        Box::pin(self.reach_service_or_address(speaker, from, to))
+        Box::pin(self.reach_service_or_address(originator, from, to))
     }
 
     async fn reach_service_or_address(
         &self,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
-    ) -> Result<(Io, Option<Counted>), Error> {
+    ) -> Result<(Io, Option<ConnectionGuard>), Error> {
         let routes = self.routes();
         let picker = match routes.service(&to) {
             Some(route) if route.is_name_server => {
-                return Ok((self.connect_name_server(speaker, from, to).await?, None));
+                return Ok((self.connect_name_server(originator, from, to).await?, None));
             }
             Some(route) => {
                 let call = ServiceCall { origin: Origin::Internal, client: from.ip(), to };
                 Picker::new(self, route, call, |routes| routes.service(&to))
             }
             None if routes.is_service_ip(&to.ip()) => return Err(Error::ConnectionRefused(to)),
-            None => return Ok((self.reach(&routes, speaker, from, to).await?, None)),
+            None => return Ok((self.reach(&routes, originator, from, to).await?, None)),
         };
         // A connection that is held must not keep a snapshot alive.
         drop(routes);
-        self.reach_service(picker, speaker, from).await
+        self.reach_service(picker, originator, from).await
     }
 
     /// Connects to an endpoint of a Service.
     async fn reach_service(
         &self,
         mut picker: Picker<'_, impl Fn(&Routes) -> Option<&Arc<PortRoute>>>,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         from: SocketAddr,
-    ) -> Result<(Io, Option<Counted>), Error> {
+    ) -> Result<(Io, Option<ConnectionGuard>), Error> {
         loop {
             let target = picker.pick().await?;
-            match self.reach(&self.routes(), speaker, from, target).await {
+            match self.reach(&self.routes(), originator, from, target).await {
                 Ok(io) => return Ok((io, picker.into_load())),
                 Err(error) => picker.retry(error).await?,
             }
@@ -248,13 +248,13 @@ impl Fabric {
     async fn reach(
         &self,
         routes: &Routes,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<Io, Error> {
-        match self.admitted_pod(routes, speaker, to).await? {
+        match self.admitted_pod(routes, originator, to).await? {
             Some((pod, to)) => Ok(Io::Pipe(self.deliver(&pod, to, from).await?)),
-            None => self.leave(routes, speaker, from, to).await,
+            None => self.leave(routes, originator, from, to).await,
         }
     }
 
@@ -263,19 +263,19 @@ impl Fabric {
     async fn admitted_pod(
         &self,
         routes: &Routes,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         to: SocketAddr,
     ) -> Result<Option<(Arc<Pod>, SocketAddr)>, Error> {
         // This is the node itself, for which no policy holds.
         if let Some(sharing) = self.sharing_pod(to, false) {
             return Ok(Some(sharing));
         }
-        self.let_out(speaker, to).await?;
+        self.authorize_egress(originator, to).await?;
         if routes.host_route(&to).is_some() {
             return Ok(None);
         }
         let Some(pod) = self.local_pod(to.ip()) else { return Ok(None) };
-        self.let_in(&pod, speaker, to).await?;
+        self.authorize_ingress(&pod, originator, to).await?;
         Ok(Some((pod, to)))
     }
 
@@ -283,7 +283,7 @@ impl Fabric {
     async fn leave(
         &self,
         routes: &Routes,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<Io, Error> {
@@ -292,7 +292,7 @@ impl Fabric {
         }
         if to.ip() == crate::egress::HOST_ADDRESS {
             // Only for pods: an Ingress to an ExternalName must not open the port to the world.
-            if !matches!(speaker, Speaker::Pod(_))
+            if !matches!(originator, Originator::Pod(_))
                 || !self.inner.config.exposed_host_ports.contains(&to.port())
             {
                 return Err(Error::AccessDenied {
@@ -307,17 +307,18 @@ impl Fabric {
             return Err(missing());
         }
         let config = &self.inner.config;
-        let neighbour = self.neighbour(routes, to.ip()).filter(|_| !speaker.shares_host());
+        let neighbour = self.neighbour(routes, to.ip()).filter(|_| !originator.shares_host());
         match routes.node_of(&to.ip()).or(neighbour) {
             Some(node) if node.name == config.node_name => Err(missing()),
             Some(node) => {
                 // Policies know a pod in this node's network by the node's address.
-                let client = if speaker.shares_host() { Some(config.node_ip) } else { speaker.client() };
+                let client =
+                    if originator.shares_host() { Some(config.node_ip) } else { originator.client() };
                 let header = Header { source: from, destination: to, client };
                 self.connect_node(Arc::clone(node), header).await
             }
             None => {
-                if !speaker.shares_host() {
+                if !originator.shares_host() {
                     config.egress.check(to, &config.cluster_ranges)?;
                 }
                 self.connect_host(to, to).await

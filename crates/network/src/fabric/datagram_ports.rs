@@ -14,9 +14,9 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::sync::DropGuard;
 
 use super::datagram_socket::{DatagramSocket, ERROR_PAUSE, host_socket};
-use super::node_ports::Inside;
+use super::node_ports::ForwardTarget;
 use super::{Fabric, Inner};
-use crate::conversations::CONVERSATION;
+use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::DATAGRAM_BYTES_MAX;
 use crate::service::Origin;
 
@@ -26,7 +26,7 @@ const QUEUE_MAX: usize = 128;
 const CLIENTS_MAX: usize = 1024;
 
 /// Opens a port of the host; it is closed when the guard is dropped.
-pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, inside: Inside) -> io::Result<DropGuard> {
+pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, inside: ForwardTarget) -> io::Result<DropGuard> {
     let socket = host_socket(fabric, address)?;
     let stop = fabric.inner.stop.child_token();
     let (stopped, inner) = (stop.clone(), Arc::downgrade(&fabric.inner));
@@ -37,7 +37,7 @@ pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, inside: Inside) -> io
 }
 
 /// Hears every client. Their conversations end with this task.
-async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: Inside) {
+async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: ForwardTarget) {
     let mut clients: HashMap<SocketAddr, Sender<Bytes>> = HashMap::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
@@ -69,7 +69,7 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: Inside) {
 /// What a client and a pod have to say to each other.
 struct Conversation {
     fabric: Fabric,
-    inside: Inside,
+    inside: ForwardTarget,
     /// The node's socket, towards the pod.
     near: DatagramSocket,
     /// The host's socket, towards the client.
@@ -98,7 +98,7 @@ impl Conversation {
                         let _ = self.far.send_to(&answer.bytes, self.client).await;
                     }
                 }
-                () = tokio::time::sleep(CONVERSATION) => return,
+                () = tokio::time::sleep(UDP_FLOW_TIMEOUT) => return,
             }
         }
     }
@@ -106,12 +106,12 @@ impl Conversation {
     /// The pod that the client talks to: the same as `before` for as long as it is there.
     fn partner(&self, before: Option<SocketAddr>) -> Option<SocketAddr> {
         let at = match self.inside {
-            Inside::Pod(_, to) => return Some(to),
-            Inside::Service(at) => at,
+            ForwardTarget::Pod(_, to) => return Some(to),
+            ForwardTarget::Service(at) => at,
         };
         let routes = self.fabric.routes();
         let route = routes.at_host(Protocol::Udp, self.fabric.inner.config.node_ip, at)?;
-        let known = before.filter(|pod| route.still_leads_to(Origin::External, self.client.ip(), *pod));
+        let known = before.filter(|pod| route.is_endpoint_usable(Origin::External, self.client.ip(), *pod));
         known.or_else(|| route.pick(Origin::External, self.client.ip(), Instant::now()))
     }
 }

@@ -20,8 +20,8 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Fabric, Speaker};
-use crate::conversations::CONVERSATION;
+use super::{Fabric, Originator};
+use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::{DATAGRAM_BYTES_MAX, Datagram};
 use crate::error::Error;
 use crate::pod::Pod;
@@ -117,8 +117,8 @@ impl DatagramSocket {
             Some(route) => {
                 let (now, client) = (Instant::now(), self.address());
                 let known = self.services.get(&to).filter(|(endpoint, since)| {
-                    now.duration_since(*since) < CONVERSATION
-                        && route.still_leads_to(Origin::Internal, client, *endpoint)
+                    now.duration_since(*since) < UDP_FLOW_TIMEOUT
+                        && route.is_endpoint_usable(Origin::Internal, client, *endpoint)
                 });
                 let endpoint = match known {
                     Some((endpoint, _)) => *endpoint,
@@ -170,8 +170,8 @@ impl DatagramSocket {
         }
         match self.fabric.local_pod(target.ip()) {
             Some(pod) => {
-                let speaker = client.map_or(Speaker::Pod(&self.pod), Speaker::Elsewhere);
-                self.fabric.deliver_datagram(&pod, speaker, Datagram { from, bytes }, target)
+                let originator = client.map_or(Originator::Pod(&self.pod), Originator::Elsewhere);
+                self.fabric.deliver_datagram(&pod, originator, Datagram { from, bytes }, target)
             }
             None => {
                 let routes = self.fabric.routes();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tracing::debug;
 
-use super::{Fabric, Inner, Speaker};
+use super::{Fabric, Inner, Originator};
 use crate::datagram::Datagram;
 use crate::error::Error;
 use crate::pod::Pod;
@@ -64,7 +64,7 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
         let at = fabric.behind_own_address(header.destination, true);
         let arrived = receiver(&fabric, peer, &Header { destination: at, ..header }).and_then(|pod| {
             let datagram = Datagram { from: header.source, bytes };
-            fabric.deliver_datagram(&pod, Speaker::Elsewhere(header.speaker()), datagram, at)
+            fabric.deliver_datagram(&pod, Originator::Elsewhere(header.originator()), datagram, at)
         });
         if let Err(error) = arrived {
             debug!(peer = peer.name, %error, "a datagram is lost");
@@ -84,7 +84,7 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
     }
     let at = fabric.behind_own_address(to, false);
     let pod = receiver(fabric, peer, &Header { destination: at, ..*header })?;
-    fabric.let_in(&pod, Speaker::Elsewhere(header.speaker()), at).await?;
+    fabric.authorize_ingress(&pod, Originator::Elsewhere(header.originator()), at).await?;
     let end = fabric.deliver(&pod, at, source).await?;
     Ok(Stream::new(Io::Pipe(end), source, to, None))
 }

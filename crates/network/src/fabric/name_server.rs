@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{Fabric, Inner, Speaker};
+use super::{Fabric, Inner, Originator};
 use crate::datagram::Datagram;
 use crate::dns::{self, Question, Reply, Transport, framed};
 use crate::error::Error;
@@ -52,14 +52,14 @@ impl Fabric {
     /// Connects to the name server.
     pub(super) async fn connect_name_server(
         &self,
-        speaker: Speaker<'_>,
+        originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<Io, Error> {
-        self.let_out(speaker, to).await?;
-        let places = match speaker {
-            Speaker::Pod(pod) => Arc::clone(&pod.questions),
-            Speaker::Node | Speaker::Elsewhere(_) => Arc::new(Semaphore::new(pod::QUESTIONS_MAX)),
+        self.authorize_egress(originator, to).await?;
+        let places = match originator {
+            Originator::Pod(pod) => Arc::clone(&pod.questions),
+            Originator::Node | Originator::Elsewhere(_) => Arc::new(Semaphore::new(pod::QUESTIONS_MAX)),
         };
         let place = Arc::clone(&places).try_acquire_owned().map_err(|_| Error::ConnectionRefused(to))?;
         let (near, far) = pipe::pair();
@@ -79,7 +79,7 @@ impl Fabric {
         let (Ok(_place), Ok(_own)) = (self.inner.questions.try_acquire(), places.try_acquire()) else {
             return question.refuse();
         };
-        let answer = self.inner.upstream.ask(question.message(), question.needs_all()).await;
+        let answer = self.inner.upstream.query(question.message(), question.needs_all()).await;
         question.answer(answer)
     }
 }

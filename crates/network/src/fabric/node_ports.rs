@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
 
-use super::connect::Inward;
+use super::connect::InboundTarget;
 use super::{Fabric, Inner, datagram_ports};
 use crate::error::Error;
 use crate::pod::{HostPort, Pod};
@@ -40,7 +40,7 @@ pub type NodePortStates = BTreeMap<u16, Option<String>>;
 
 /// Where a socket of the host leads.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Inside {
+pub(crate) enum ForwardTarget {
     /// To the endpoints of the Service with this address and port of the host.
     Service(SocketAddr),
     /// To where the pod with this address listens.
@@ -82,7 +82,7 @@ impl NodePorts {
     pub(crate) fn open_host_ports(&self, fabric: &Fabric, pod: &Pod) -> Result<Vec<DropGuard>, Error> {
         let open = |wanted: &HostPort| {
             let address = SocketAddr::new(wanted.listens_at(self.address), wanted.port);
-            let inside = Inside::Pod(pod.ip, SocketAddr::new(pod.ip, wanted.pod_port));
+            let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(pod.ip, wanted.pod_port));
             let protocol = if wanted.is_udp { Protocol::Udp } else { Protocol::Tcp };
             self.listen(fabric, protocol, address, inside)
                 .map_err(|error| Error::HostPort { address, why: error.to_string() })
@@ -100,7 +100,7 @@ impl NodePorts {
     ) -> Result<DropGuard, Error> {
         let of_pod = if listening.ip().is_loopback() { listening.ip() } else { pod.ip };
         let address = SocketAddr::new(fabric.shared_address(listening.ip()), listening.port());
-        let inside = Inside::Pod(pod.ip, SocketAddr::new(of_pod, listening.port()));
+        let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(of_pod, listening.port()));
         self.listen(fabric, Protocol::Tcp, address, inside)
             .map_err(|error| Error::HostPort { address, why: error.to_string() })
     }
@@ -164,7 +164,7 @@ impl NodePorts {
         (protocol, at): HostSocket,
         fallback: Option<SocketAddr>,
     ) -> Result<OpenPort, String> {
-        let listen = |address| self.listen(fabric, protocol, address, Inside::Service(at));
+        let listen = |address| self.listen(fabric, protocol, address, ForwardTarget::Service(at));
         match (listen(at), fallback) {
             (Ok(guard), _) => Ok(OpenPort { _guard: guard, fallback: None }),
             (Err(error), Some(fallback)) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -186,7 +186,7 @@ impl NodePorts {
         fabric: &Fabric,
         protocol: Protocol,
         address: SocketAddr,
-        inside: Inside,
+        inside: ForwardTarget,
     ) -> io::Result<DropGuard> {
         if protocol == Protocol::Udp {
             return datagram_ports::listen(fabric, address, inside);
@@ -219,7 +219,7 @@ fn problem(route: &PortRoute, (protocol, at): HostSocket, message: String) -> Po
 
 /// The task of one port.
 struct Acceptor {
-    inside: Inside,
+    inside: ForwardTarget,
     fabric: Weak<Inner>,
     places: Arc<Semaphore>,
 }
@@ -245,25 +245,25 @@ impl Acceptor {
 /// Leads one connection to where it belongs.
 async fn lead(
     fabric: Fabric,
-    inside: Inside,
+    inside: ForwardTarget,
     client: TcpStream,
     from: SocketAddr,
     turn: OwnedSemaphorePermit,
 ) {
     let found = match inside {
-        Inside::Service(at) => fabric.behind_node_port(at, from).await,
-        Inside::Pod(pod, to) => fabric.admit_to_pod(pod, to, from).await.map(|inward| (inward, None)),
+        ForwardTarget::Service(at) => fabric.behind_node_port(at, from).await,
+        ForwardTarget::Pod(pod, to) => fabric.admit_to_pod(pod, to, from).await.map(|inward| (inward, None)),
     };
     if found.is_ok() {
         // Without it small writes wait for acknowledgements; nothing else depends on it.
         let _ = client.set_nodelay(true);
     }
     match found {
-        Ok((Inward::Pod { place, to, from }, load)) => {
+        Ok((InboundTarget::Pod { place, to, from }, load)) => {
             let stream = Stream::new(Io::Host(client), to, from, None).counted_as(turn).with_load(load);
             drop(place.send(Box::new(stream)));
         }
-        Ok((Inward::Elsewhere(stream), load)) => {
+        Ok((InboundTarget::Elsewhere(stream), load)) => {
             let stop = fabric.inner.stop.clone();
             drop(fabric);
             relay(client, stream.with_load(load), &stop).await;

@@ -25,11 +25,16 @@ const QUEUE_MAX: usize = 256;
 const IDLE: Duration = Duration::from_secs(60);
 
 /// A datagram on its way.
-pub(crate) type Parcel = (Header, Bytes);
+pub(crate) type TunneledDatagram = (Header, Bytes);
 
 impl Tunnels {
     /// Sends a datagram to a pod of another node; it may be lost.
-    pub(crate) fn send(self: &Arc<Self>, node: &Arc<NodeRoute>, parcel: Parcel, runtime: &Handle) {
+    pub(crate) fn send(
+        self: &Arc<Self>,
+        node: &Arc<NodeRoute>,
+        tunneled: TunneledDatagram,
+        runtime: &Handle,
+    ) {
         let mut senders = self.senders.lock();
         let open = senders.get(&node.name).filter(|sender| !sender.is_closed()).cloned();
         let sender = open.unwrap_or_else(|| {
@@ -42,11 +47,11 @@ impl Tunnels {
             sender
         });
         // A full queue loses it.
-        let _ = sender.try_send(parcel);
+        let _ = sender.try_send(tunneled);
     }
 
     /// Sends what comes until the link breaks or nothing comes for long; the next datagram begins anew.
-    async fn carry(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<Parcel>) {
+    async fn carry(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<TunneledDatagram>) {
         let Ok(link) = self.link(node).await else { return };
         let Some(mut stream) = link.open().await else { return };
         if stream.write_all(&[DATAGRAMS]).await.is_err() {
@@ -63,7 +68,7 @@ impl Tunnels {
 }
 
 /// Reads the next datagram that a peer sends over such a stream.
-pub(crate) async fn read_datagram<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Parcel> {
+pub(crate) async fn read_datagram<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<TunneledDatagram> {
     let header = Header::read(reader).await?;
     let mut bytes = vec![0; usize::from(reader.read_u16().await?)];
     reader.read_exact(&mut bytes).await?;

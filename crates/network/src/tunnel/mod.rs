@@ -26,7 +26,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::datagrams::Parcel;
+use self::datagrams::TunneledDatagram;
 pub(crate) use self::datagrams::{DATAGRAMS, read_datagram};
 pub(crate) use self::identity::Identity;
 use self::link::Link;
@@ -92,7 +92,7 @@ pub(crate) struct Tunnels {
     /// All that may be open, whether or not new streams take them.
     links: Mutex<Vec<(Arc<Identity>, Link)>>,
     /// By node, whoever sends it the datagrams of this one.
-    senders: Mutex<HashMap<String, mpsc::Sender<Parcel>>>,
+    senders: Mutex<HashMap<String, mpsc::Sender<TunneledDatagram>>>,
     receive: Arc<Receive>,
     stop: CancellationToken,
 }
@@ -210,7 +210,7 @@ impl Tunnels {
         stream.write_all(&header.encode()).await.map_err(|_| lost())?;
         let overdue = async {
             tokio::time::sleep(VERDICT_OVERDUE).await;
-            self.suspect(node);
+            self.redial_if_relayed(node);
             std::future::pending().await
         };
         let verdict = tokio::select! {

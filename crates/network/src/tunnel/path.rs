@@ -119,7 +119,7 @@ impl Tunnels {
     }
 
     /// Dials again if the link is relayed. Masters take half a minute to notice that a node has left them.
-    pub(super) fn suspect(self: &Arc<Self>, node: &NodeRoute) {
+    pub(super) fn redial_if_relayed(self: &Arc<Self>, node: &NodeRoute) {
         let peer = self.peer(&node.name);
         peer.send_modify(|state| {
             let is_due = state.probed_at.is_none_or(|at| at.elapsed() >= RETRY_MAX);

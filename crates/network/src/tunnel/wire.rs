@@ -70,7 +70,7 @@ impl Header {
     }
 
     /// The address that NetworkPolicies judge.
-    pub(crate) fn speaker(&self) -> IpAddr {
+    pub(crate) fn originator(&self) -> IpAddr {
         self.client.unwrap_or(self.source.ip())
     }
 

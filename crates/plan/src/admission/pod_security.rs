@@ -42,14 +42,14 @@ impl Level {
 
 /// A level as of a version of Kubernetes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standard {
+pub struct LevelVersion {
     /// The level.
     pub level: Level,
     /// The minor version; `None` is the latest.
     pub minor: Option<u32>,
 }
 
-impl Standard {
+impl LevelVersion {
     /// Allows everything.
     pub const OPEN: Self = Self { level: Level::Privileged, minor: None };
 
@@ -59,7 +59,7 @@ impl Standard {
     }
 }
 
-impl fmt::Display for Standard {
+impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.minor {
             Some(minor) => write!(f, "{}:v1.{minor}", self.level.as_str()),
@@ -80,10 +80,10 @@ const WARN_VERSION: &str = "pod-security.kubernetes.io/warn-version";
 /// # Errors
 /// The labels that say nothing known; what they mean then is the strictest for `enforce`, and
 /// nothing for the others.
-pub fn demanded<'a>(
+pub fn from_namespace_labels<'a>(
     label: impl Fn(&str) -> Option<&'a str>,
     mode: &str,
-) -> Result<Standard, (Standard, FieldErrors)> {
+) -> Result<LevelVersion, (LevelVersion, FieldErrors)> {
     let (mut standard, errors) = said(&label, mode);
     if mode == "warn" && label(WARN).is_none() {
         let enforced = label(ENFORCE).and_then(Level::parse).filter(|level| *level > Level::Privileged);
@@ -98,12 +98,12 @@ pub fn demanded<'a>(
 }
 
 /// What the labels of one mode say, and what is wrong with them.
-fn said<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (Standard, FieldErrors) {
+fn said<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (LevelVersion, FieldErrors) {
     let mut errors = FieldErrors::new();
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("labels");
     let (of_level, of_version) = (format!("{LABELS}{mode}"), format!("{LABELS}{mode}-version"));
-    let mut standard = Standard::OPEN;
+    let mut standard = LevelVersion::OPEN;
     if let Some(text) = label(&of_level) {
         match Level::parse(text) {
             Some(level) => standard.level = level,
@@ -130,7 +130,7 @@ fn said<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (Standard, F
 /// What a pod, or the template of one, has that a standard does not allow, each thing as
 /// kube-apiserver words it.
 #[must_use]
-pub fn violations(standard: Standard, pod: &Value) -> Vec<String> {
+pub fn violations(standard: LevelVersion, pod: &Value) -> Vec<String> {
     let baseline = BASELINE.iter().filter(|_| standard.level >= Level::Baseline);
     let restricted = RESTRICTED.iter().filter(|_| standard.level >= Level::Restricted);
     baseline.chain(restricted).filter_map(|check| check(pod, standard)).collect()
@@ -141,8 +141,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn latest(level: Level) -> Standard {
-        Standard { level, minor: None }
+    fn latest(level: Level) -> LevelVersion {
+        LevelVersion { level, minor: None }
     }
 
     #[test]
@@ -150,18 +150,18 @@ mod tests {
         let good = json!({"pod-security.kubernetes.io/enforce": "baseline",
             "pod-security.kubernetes.io/enforce-version": "v1.26"});
         let good = |name: &str| good[name].as_str();
-        let standard = demanded(good, "enforce").unwrap();
+        let standard = from_namespace_labels(good, "enforce").unwrap();
         assert_eq!(standard.to_string(), "baseline:v1.26");
-        assert_eq!(demanded(good, "warn"), Ok(standard));
-        assert_eq!(demanded(good, "audit"), Ok(Standard::OPEN));
+        assert_eq!(from_namespace_labels(good, "warn"), Ok(standard));
+        assert_eq!(from_namespace_labels(good, "audit"), Ok(LevelVersion::OPEN));
         let quiet = json!({"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/warn": "privileged"});
-        assert_eq!(demanded(|name: &str| quiet[name].as_str(), "warn"), Ok(Standard::OPEN));
+        assert_eq!(from_namespace_labels(|name: &str| quiet[name].as_str(), "warn"), Ok(LevelVersion::OPEN));
         let sysctl =
             json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.ip_local_reserved_ports"}]}}});
         assert_eq!(violations(standard, &sysctl), ["forbidden sysctls (net.ipv4.ip_local_reserved_ports)"]);
         assert!(violations(latest(Level::Baseline), &sysctl).is_empty());
         let bad = json!({"pod-security.kubernetes.io/enforce": "none"});
-        let (strict, errors) = demanded(|name: &str| bad[name].as_str(), "enforce").unwrap_err();
+        let (strict, errors) = from_namespace_labels(|name: &str| bad[name].as_str(), "enforce").unwrap_err();
         assert_eq!((strict.level, errors.len()), (Level::Restricted, 1));
     }
 

@@ -180,7 +180,7 @@ pub fn is_counted_too_high(plural: &str, object: &Value, now: Timestamp) -> bool
 ///
 /// # Errors
 /// Why there is not enough left, as kube-apiserver words it.
-pub fn settle(
+pub fn status_after_change(
     quota: &Value,
     kind: (&str, &str),
     old: Option<&Value>,
@@ -227,7 +227,7 @@ pub fn settle(
 
 /// Why a quota has no use for a new pod: neither it nor its containers say how much they want of what it limits.
 #[must_use]
-pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
+pub fn missing_requirements(quota: &Value, pod: &Value) -> Option<String> {
     let whole = ["/spec/resources/requests", "/spec/resources/limits"];
     let is_stated = whole.iter().any(|at| !amounts(pod.pointer(at)).is_empty());
     if is_stated || !covers(quota, "pods", pod) {
@@ -276,26 +276,34 @@ mod tests {
         let pods = ("", "pods");
         assert!(!is_counted(&quota));
         assert_eq!(kinds(&quota).len(), 1);
-        let unknown = settle(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err();
+        let unknown = status_after_change(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err();
         assert_eq!(unknown, "status unknown for quota: q, resources: pods,requests.cpu");
         quota["status"] = count(&quota, [("", "pods", &pod("200m"))], now());
         assert!(is_counted(&quota));
         assert_eq!(quota["status"]["used"], json!({"pods": "1", "requests.cpu": "200m"}));
         assert_eq!(
-            settle(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err(),
+            status_after_change(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err(),
             "exceeded quota: q, requested: requests.cpu=200m, used: requests.cpu=200m, limited: requests.cpu=300m"
         );
-        quota["status"] = settle(&quota, pods, None, Some(&pod("100m")), now()).unwrap().unwrap();
+        quota["status"] =
+            status_after_change(&quota, pods, None, Some(&pod("100m")), now()).unwrap().unwrap();
         assert_eq!(quota["status"]["used"], json!({"pods": "2", "requests.cpu": "300m"}));
-        assert_eq!(settle(&quota, pods, Some(&pod("100m")), Some(&pod("100m")), now()), Ok(None));
-        assert_eq!(settle(&quota, ("", "secrets"), None, Some(&json!({})), now()), Ok(None));
+        assert_eq!(
+            status_after_change(&quota, pods, Some(&pod("100m")), Some(&pod("100m")), now()),
+            Ok(None)
+        );
+        assert_eq!(status_after_change(&quota, ("", "secrets"), None, Some(&json!({})), now()), Ok(None));
         let mut ended = pod("100m");
         ended["status"] = json!({"phase": "Failed"});
-        let freed = settle(&quota, pods, Some(&pod("100m")), Some(&ended), now()).unwrap().unwrap();
+        let freed =
+            status_after_change(&quota, pods, Some(&pod("100m")), Some(&ended), now()).unwrap().unwrap();
         assert_eq!(freed["used"], json!({"pods": "1", "requests.cpu": "200m"}));
-        assert_eq!(unstated(&quota, &pod("1")), None);
+        assert_eq!(missing_requirements(&quota, &pod("1")), None);
         let silent = json!({"spec": {"containers": [{"name": "c"}]}});
-        assert_eq!(unstated(&quota, &silent).unwrap(), "failed quota: q: must specify requests.cpu for: c");
+        assert_eq!(
+            missing_requirements(&quota, &silent).unwrap(),
+            "failed quota: q: must specify requests.cpu for: c"
+        );
     }
 
     #[test]

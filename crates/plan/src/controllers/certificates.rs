@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use coracle_api::csr::{Requested, requested};
+use coracle_api::csr::{RequestedIdentity, requested};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -62,7 +62,7 @@ pub struct Signing {
 pub struct Snapshot {
     /// The request.
     pub request: Arc<CertificateSigningRequest>,
-    /// Whether its author has the right that [`right`] names.
+    /// Whether its author has the right that [`auto_approval_subresource`] names.
     pub is_allowed: bool,
     /// The Node that [`node_of`] names.
     pub node: Option<Arc<Node>>,
@@ -73,7 +73,7 @@ pub struct Snapshot {
 /// The subresource of requests that their author must be allowed to create to get this one without
 /// anybody's approval; `None` where somebody must decide.
 #[must_use]
-pub fn right(request: &CertificateSigningRequest) -> Option<&'static str> {
+pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<&'static str> {
     let wanted = read(request).ok()?;
     let is_own = request.spec.username.as_deref() == Some(&*wanted.user);
     if is_decided(request) || node_errors(request, &wanted).is_some() {
@@ -158,13 +158,13 @@ pub fn node_of(request: &CertificateSigningRequest) -> Option<String> {
     read(request).ok()?.user.strip_prefix(NODE).map(str::to_owned)
 }
 
-fn read(request: &CertificateSigningRequest) -> Result<Requested, String> {
+fn read(request: &CertificateSigningRequest) -> Result<RequestedIdentity, String> {
     let text = serde_json::to_value(&request.spec.request).map_err(|e| e.to_string())?;
     requested(text.as_str().unwrap_or_default())
 }
 
 /// What a node's certificate may not be.
-fn node_errors(request: &CertificateSigningRequest, wanted: &Requested) -> Option<String> {
+fn node_errors(request: &CertificateSigningRequest, wanted: &RequestedIdentity) -> Option<String> {
     let is_server = request.spec.signer_name == NODE_SERVER;
     if wanted.user.strip_prefix(NODE).is_none_or(str::is_empty) {
         return Some(format!("subject common name does not begin with {NODE:?}"));
@@ -244,7 +244,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         return plan;
     }
     plan.requeue(end);
-    match (&snapshot.certificate, right(request)) {
+    match (&snapshot.certificate, auto_approval_subresource(request)) {
         (Some(Ok(certificate)), _) => {
             let mut signed = CertificateSigningRequest::clone(request);
             let status = signed.status.get_or_insert_with(CertificateSigningRequestStatus::default);
@@ -314,7 +314,11 @@ mod tests {
             (CLIENT, own, PLAIN, None),
         ];
         for (signer, author, text, want) in rows {
-            assert_eq!(right(&request(signer, author, text, json!({}))), want, "{signer} {author}");
+            assert_eq!(
+                auto_approval_subresource(&request(signer, author, text, json!({}))),
+                want,
+                "{signer} {author}"
+            );
         }
         let approve = plan(&snapshot(request(NODE_CLIENT, own, PLAIN, json!({})), None), at(5));
         let Some(Write::Update { part: WrittenPart::Approval, object, .. }) = approve.writes().next() else {

@@ -16,7 +16,7 @@ use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
-use crate::action::{Narration, Plan, Severity, Write};
+use crate::action::{OutcomeEvents, Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 
@@ -138,7 +138,7 @@ fn prune(snapshot: &Snapshot, spec: &CronJobSpec, plan: &mut Plan) {
 }
 
 fn delete(cron_job: &CronJob, job: &Job) -> Write {
-    Write::delete(job).narrated(Narration {
+    Write::delete(job).with_events(OutcomeEvents {
         regarding: object::reference(cron_job),
         done: ("SuccessfulDelete", "Deleted job "),
         failed: ("FailedDelete", "Deleted job: "),
@@ -208,7 +208,7 @@ fn start(
     }
     let job = job(cron_job, spec, &name, at, &zone);
     status.last_schedule_time = Some(Time(at));
-    work.push(Write::create(&job).narrated(Narration {
+    work.push(Write::create(&job).with_events(OutcomeEvents {
         regarding: object::reference(cron_job),
         done: ("SuccessfulCreate", "Created job "),
         failed: ("FailedCreate", "Error creating job: "),

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
 use super::history::{self, History, Subject};
 use super::replicaset;
-use crate::action::{Action, Narration, Plan, Severity, Write};
+use crate::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use crate::object;
 use node::Fit;
 
@@ -92,7 +92,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         hash_label: REVISION_LABEL,
         collisions: status.collision_count.unwrap_or(0),
     };
-    let history = History::settle(&subject, &snapshot.revisions, &mut plan);
+    let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
     let cx = Cx { set, spec, hash: history::hash_of(&history.update), now };
     let daemon = cx.daemon();
     let (places, homeless) = places(&snapshot.nodes, &pods, &daemon);
@@ -197,16 +197,18 @@ impl<'a> Cx<'a> {
     }
 
     fn writes(&self, work: &PodChanges<'a>, daemon: &PodSpec) -> Vec<Write> {
-        let told = |done: (&'static str, &'static str), failed: (&'static str, &'static str)| Narration {
+        let told = |done: (&'static str, &'static str), failed: (&'static str, &'static str)| OutcomeEvents {
             regarding: object::reference(self.set),
             done,
             failed,
         };
         let deleted = told(("SuccessfulDelete", "Deleted pod: "), ("FailedDelete", "Error deleting: "));
         let created = told(("SuccessfulCreate", "Created pod: "), ("FailedCreate", "Error creating: "));
-        let deletions = work.delete.iter().map(|pod| Write::delete(*pod).narrated(deleted.clone()));
-        let creations =
-            work.create.iter().map(|node| Write::create(&self.pod(daemon, node)).narrated(created.clone()));
+        let deletions = work.delete.iter().map(|pod| Write::delete(*pod).with_events(deleted.clone()));
+        let creations = work
+            .create
+            .iter()
+            .map(|node| Write::create(&self.pod(daemon, node)).with_events(created.clone()));
         deletions.chain(creations).take(BURST_PODS_MAX).collect()
     }
 
@@ -216,7 +218,7 @@ impl<'a> Cx<'a> {
         let labels = pod.metadata.labels.get_or_insert_default();
         labels.insert(REVISION_LABEL.to_owned(), self.hash.to_owned());
         let mut spec = daemon.clone();
-        node::aim(&mut spec, object::name(&node.metadata));
+        node::pin_to_node(&mut spec, object::name(&node.metadata));
         pod.spec = Some(spec);
         pod
     }

@@ -134,7 +134,7 @@ impl<'a> Backend<'a> {
             addresses,
             ports,
             // Not ready for others, but its own node can tell it from one that has failed.
-            serving: serving || crate::autonomy::serves_away(pod),
+            serving: serving || crate::autonomy::is_serving_offline(pod),
             terminating,
             ready: always || (serving && !terminating),
             hostname: hostname(service, pod),

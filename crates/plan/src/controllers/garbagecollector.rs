@@ -137,7 +137,7 @@ fn classify<'a>(graph: &Graph, object: &'a Object, answers: Answers<'_>) -> Opti
         if graph.reaches(object, owner) {
             let waits = known.is_some_and(|known| known.deleting && known.foreground);
             if waits { owners.waiting.push(owner) } else { owners.solid.push(owner) }
-        } else if object.lacks(owner, answers.absent) {
+        } else if object.is_owner_absent(owner, answers.absent) {
             owners.dangling.push(owner);
         } else if answers.present.contains(&owner.uid) {
             owners.solid.push(owner);
@@ -234,7 +234,7 @@ fn delete(object: &Object, propagation: Propagation) -> Write {
         resource_version: None,
         propagation: Some(propagation),
         grace_s: None,
-        narration: None,
+        outcome_events: None,
     }
 }
 

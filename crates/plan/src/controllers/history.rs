@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::action::{Plan, Typed, Write};
+use crate::action::{Plan, TypedObject, Write};
 use crate::object::{self, Claim, Labels};
 use crate::reason::Reason;
 
@@ -64,7 +64,7 @@ pub(super) struct History {
 impl History {
     /// Finds or makes the revision of the present template. `known` are the ControllerRevisions of
     /// the namespace.
-    pub(super) fn settle<K: Typed>(
+    pub(super) fn ensure_revision<K: TypedObject>(
         subject: &Subject<'_, K>,
         known: &[Arc<ControllerRevision>],
         plan: &mut Plan,
@@ -135,7 +135,7 @@ pub(super) fn hash_of(revision: &ControllerRevision) -> &str {
     object::name(&revision.metadata).rsplit('-').next().unwrap_or_default()
 }
 
-fn claim<K: Typed>(
+fn claim<K: TypedObject>(
     subject: &Subject<'_, K>,
     known: &[Arc<ControllerRevision>],
     plan: &mut Plan,
@@ -161,7 +161,7 @@ fn data_of(template: &PodTemplateSpec) -> Value {
     json!({ "spec": { "template": template } })
 }
 
-fn make<K: Typed>(
+fn make<K: TypedObject>(
     subject: &Subject<'_, K>,
     data: &Value,
     revision: i64,

@@ -26,7 +26,7 @@ use serde_json::Value;
 use crate::action::{Kind, Plan, Severity, Target, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
-use metrics::{Proposal, Scope, Unknown};
+use metrics::{MetricError, Proposal, Scope};
 
 /// How often an autoscaler looks, in seconds.
 const PERIOD_S: i64 = 15;
@@ -43,7 +43,7 @@ pub struct Snapshot {
     /// What the metrics API answered to each of `spec.metrics`, or why it did not.
     pub answers: Vec<Result<Value, String>>,
     /// What came before.
-    pub past: Past,
+    pub past: ScaleHistory,
 }
 
 /// Something that can be scaled.
@@ -57,7 +57,7 @@ pub struct Workload {
 
 /// What an autoscaler remembers from one decision to the next.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Past {
+pub struct ScaleHistory {
     /// Sizes that the metrics asked for.
     recommended: Vec<(Timestamp, i32)>,
     /// By how much the size was changed.
@@ -68,7 +68,7 @@ pub struct Past {
     refused: Option<String>,
 }
 
-impl Past {
+impl ScaleHistory {
     /// Takes in what came of a plan: how many of its writes worked, and what ended it.
     pub fn settled(&mut self, written: usize, failure: Option<String>) {
         let was_changed = self.before_change.take().is_none_or(|before| written > before);
@@ -85,7 +85,7 @@ pub struct Decision {
     /// What to do.
     pub plan: Plan,
     /// For the next [`Snapshot`].
-    pub past: Past,
+    pub past: ScaleHistory,
 }
 
 /// Decides; see the module.
@@ -144,7 +144,7 @@ struct Run<'a> {
     now: Timestamp,
     status: HorizontalPodAutoscalerStatus,
     plan: &'a mut Plan,
-    past: &'a mut Past,
+    past: &'a mut ScaleHistory,
 }
 
 impl Run<'_> {
@@ -234,7 +234,8 @@ impl Run<'_> {
     /// The largest proposal. One metric that is not known does not hold back growth by the others.
     fn best(&mut self, current: i32, shown: i32) -> Option<Proposal> {
         let scope = Scope::new(self.spec, &self.snapshot.pods, current, shown, self.now);
-        let (mut best, mut first, mut unknown): (Option<Proposal>, Option<Unknown>, usize) = (None, None, 0);
+        let (mut best, mut first, mut unknown): (Option<Proposal>, Option<MetricError>, usize) =
+            (None, None, 0);
         let mut seen: Vec<MetricStatus> = Vec::new();
         let metrics = self.spec.metrics.as_deref().unwrap_or_default();
         for (metric, answer) in metrics.iter().zip(&self.snapshot.answers) {
@@ -252,7 +253,7 @@ impl Run<'_> {
             }
         }
         self.status.current_metrics = (!seen.is_empty()).then_some(seen);
-        if let Some(Unknown { reason, why }) = first
+        if let Some(MetricError { reason, why }) = first
             && best.as_ref().is_none_or(|best| best.replicas < current)
         {
             let message = format!("the HPA was unable to compute the replica count: {why}");

@@ -117,7 +117,7 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     }
     let mut own: BTreeSet<String> = claims(ingress).into_iter().collect();
     for rival in &snapshot.rivals {
-        if ingress::seniority(rival) < ingress::seniority(ingress)
+        if ingress::conflict_rank(rival) < ingress::conflict_rank(ingress)
             && ingress::is_served(rival, &snapshot.classes)
         {
             for claim in claims(rival).into_iter().filter(|claim| own.remove(claim)) {

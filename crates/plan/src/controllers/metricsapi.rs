@@ -21,7 +21,7 @@ pub const READER: &str = "system:aggregated-metrics-reader";
 /// What there is already.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// Whether a node [`can_be_asked`].
+    /// Whether a node [`is_scrapable`].
     pub has_source: bool,
     /// The APIService, of whichever server.
     pub has_service: bool,
@@ -31,7 +31,7 @@ pub struct Snapshot {
 
 /// Whether a node has a kubelet that can be asked.
 #[must_use]
-pub fn can_be_asked(node: &Node) -> bool {
+pub fn is_scrapable(node: &Node) -> bool {
     let endpoints = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref());
     endpoints.and_then(|all| all.kubelet_endpoint.as_ref()).is_some_and(|kubelet| kubelet.port > 0)
 }
@@ -110,7 +110,7 @@ mod tests {
             let status = json!({"daemonEndpoints": {"kubeletEndpoint": {"Port": port}}});
             serde_json::from_value(json!({"metadata": {}, "status": status})).unwrap()
         };
-        assert!(can_be_asked(&node(10250)) && !can_be_asked(&node(0)) && !can_be_asked(&Node::default()));
+        assert!(is_scrapable(&node(10250)) && !is_scrapable(&node(0)) && !is_scrapable(&Node::default()));
     }
 
     #[test]

@@ -132,7 +132,7 @@ fn deletions(namespace: &str, contents: &[Contents]) -> Vec<Write> {
             resource_version: None,
             propagation: Some(Propagation::Background),
             grace_s: None,
-            narration: None,
+            outcome_events: None,
         })
         .collect()
 }

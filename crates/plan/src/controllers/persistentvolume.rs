@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
-use crate::action::{Patch, Plan, Target, Typed, Write, WrittenPart};
+use crate::action::{Patch, Plan, Target, TypedObject, Write, WrittenPart};
 
 /// What a decision depends on.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 /// Changes an object's status, whatever version it has, if it still is the one that was seen.
-fn status_patch<K: Typed>(object: &K, status: Value) -> Write {
+fn status_patch<K: TypedObject>(object: &K, status: Value) -> Write {
     let patch = json!({ "metadata": { "uid": object.metadata().uid }, "status": status });
     Write::Patch { target: Target::of(object), part: WrittenPart::Status, patch: Patch::Merge(patch) }
 }

@@ -78,7 +78,7 @@ fn remove(pod: &Pod, why: Option<&str>, now: Timestamp, plan: &mut Plan) {
         resource_version: None,
         propagation: None,
         grace_s: Some(0),
-        narration: None,
+        outcome_events: None,
     });
 }
 

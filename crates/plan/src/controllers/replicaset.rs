@@ -20,7 +20,7 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use crate::action::{Action, Narration, Plan, Typed, Write};
+use crate::action::{Action, OutcomeEvents, Plan, TypedObject, Write};
 use crate::object;
 use crate::reason::Reason;
 
@@ -63,7 +63,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 
 /// Decides for `owner`, which the snapshot has as a ReplicaSet. `tell` makes of a status the write that
 /// gives it to the owner, unless it has it.
-pub(super) fn plan_for<O: Typed>(
+pub(super) fn plan_for<O: TypedObject>(
     owner: &O,
     snapshot: &Snapshot,
     now: Timestamp,
@@ -107,10 +107,10 @@ pub(super) fn plan_for<O: Typed>(
     plan
 }
 
-fn creations<O: Typed>(owner: &O, set: &ReplicaSet, count: usize) -> Vec<Write> {
+fn creations<O: TypedObject>(owner: &O, set: &ReplicaSet, count: usize) -> Vec<Write> {
     let template = set.spec.as_ref().and_then(|spec| spec.template.clone()).unwrap_or_default();
     let pod = pod_from(&template, &set.metadata, object::controller_reference(owner));
-    let write = Write::create(&pod).narrated(Narration {
+    let write = Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(owner),
         done: ("SuccessfulCreate", "Created pod: "),
         failed: ("FailedCreate", "Error creating: "),
@@ -118,7 +118,7 @@ fn creations<O: Typed>(owner: &O, set: &ReplicaSet, count: usize) -> Vec<Write> 
     vec![write; count]
 }
 
-fn deletions<O: Typed>(
+fn deletions<O: TypedObject>(
     owner: &O,
     active: &[&Pod],
     count: usize,
@@ -127,13 +127,13 @@ fn deletions<O: Typed>(
 ) -> Vec<Write> {
     let mut ranked = active.to_vec();
     ranked.sort_by(|a, b| ranking::compare(a, b, related_per_node, now));
-    let narration = Narration {
+    let outcome_events = OutcomeEvents {
         regarding: object::reference(owner),
         done: ("SuccessfulDelete", "Deleted pod: "),
         failed: ("FailedDelete", "Error deleting: "),
     };
     let surplus = ranked.into_iter().take(count);
-    surplus.map(|pod| Write::delete(pod).narrated(narration.clone())).collect()
+    surplus.map(|pod| Write::delete(pod).with_events(outcome_events.clone())).collect()
 }
 
 /// A pod of `template`, managed by `owner`, whose name the API server makes up from the owner's.

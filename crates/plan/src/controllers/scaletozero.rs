@@ -39,7 +39,7 @@ pub fn plan_report(report: &Lease, seen_at: Timestamp, now: Timestamp) -> Plan {
         resource_version: report.metadata.resource_version.clone(),
         propagation: None,
         grace_s: None,
-        narration: None,
+        outcome_events: None,
     });
     plan
 }

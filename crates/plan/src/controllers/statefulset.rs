@@ -75,7 +75,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         hash_label: "controller.kubernetes.io/hash",
         collisions: old.collision_count.unwrap_or(0),
     };
-    let history = History::settle(&subject, &snapshot.revisions, &mut plan);
+    let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
     let current = old.current_revision.as_deref().and_then(|name| history.named(name));
     let rollout = Rollout {
         set,
@@ -85,7 +85,14 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         claims: &snapshot.claims,
         now,
     };
-    retention::settle(set, spec, &pods, &snapshot.claims, |at| rollout.is_surplus(at), &mut plan);
+    retention::update_claim_owners(
+        set,
+        spec,
+        &pods,
+        &snapshot.claims,
+        |at| rollout.is_surplus(at),
+        &mut plan,
+    );
     let work = rollout.work(&pods, &mut plan);
     let next = status::of(&rollout, &pods, history.collisions, &mut plan);
     // While pods come and go the watch will soon ask again; but that the template was seen is

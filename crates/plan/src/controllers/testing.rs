@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, 
 
 use serde_json::Value;
 
-use crate::action::{Plan, Typed, Write};
+use crate::action::{Plan, TypedObject, Write};
 use crate::object;
 
 /// `seconds` after the epoch.
@@ -85,7 +85,7 @@ impl MakePod {
         MakePod(Pod { metadata, spec, status: Some(PodStatus::default()) })
     }
 
-    pub(crate) fn owned_by<K: Typed>(mut self, owner: &K) -> Self {
+    pub(crate) fn owned_by<K: TypedObject>(mut self, owner: &K) -> Self {
         let reference: OwnerReference = object::controller_reference(owner);
         self.0.metadata.owner_references = Some(vec![reference]);
         self

@@ -44,7 +44,7 @@ pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_p
         kind: Kind::of::<Secret>(),
         namespace: Some(NAMESPACE.to_owned()),
         object,
-        narration: None,
+        outcome_events: None,
     }
 }
 

@@ -109,7 +109,7 @@ pub fn dotted_sysctl(name: &str) -> String {
 /// other pods have the ports `taken`. What the scheduler has placed was held to the node's labels as
 /// they were then.
 #[must_use]
-pub fn misfit<'a>(
+pub fn failed_predicate<'a>(
     pod: &Pod,
     ports: &[HostPort],
     mut taken: impl Iterator<Item = &'a HostPort>,
@@ -204,7 +204,7 @@ mod tests {
         let node = MakeNode::new("n").label("disk", "ssd").info();
         let node = NodeFacts { object: node.node().cloned().map(Arc::new), ..NodeFacts::default() };
         let reason = |pod: MakePod, ports: &[HostPort]| {
-            misfit(&pod.obj(), ports, [port(80)].iter(), &node).map(|refusal| refusal.reason)
+            failed_predicate(&pod.obj(), ports, [port(80)].iter(), &node).map(|refusal| refusal.reason)
         };
         assert_eq!(reason(MakePod::new("p"), &[port(81)]), None);
         assert_eq!(reason(MakePod::new("p"), &[port(81), port(80)]), Some("NodePorts"));

@@ -9,7 +9,7 @@ use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, Sandb
 
 /// Why a pod is being ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum TerminationCause {
     /// Its object is gone already.
     Gone,
     /// Its object is marked for deletion.
@@ -42,7 +42,7 @@ pub(super) enum Decision<'a> {
 }
 
 /// A container, its part in the pod, and its decision.
-pub(super) type Decided<'a> = (ContainerKind, &'a Container, Decision<'a>);
+pub(super) type ContainerDecision<'a> = (ContainerKind, &'a Container, Decision<'a>);
 
 /// A view with what is looked up in it again and again.
 #[derive(Clone, Copy)]
@@ -111,7 +111,7 @@ impl<'a> Cx<'a> {
     }
 
     /// Decides about every container, in starting order.
-    pub(super) fn decisions(&self) -> Vec<Decided<'a>> {
+    pub(super) fn decisions(&self) -> Vec<ContainerDecision<'a>> {
         let init_passed = self.sandbox.is_some() && self.init_passed();
         let mut blocked = false;
         self.containers()
@@ -256,21 +256,21 @@ impl<'a> Cx<'a> {
     }
 
     /// Whether, and why, the pod is to be ended, whatever its containers do.
-    pub(super) fn ending(&self) -> Option<Ending> {
+    pub(super) fn ending(&self) -> Option<TerminationCause> {
         let view = self.view;
         if view.gone {
-            return Some(Ending::Gone);
+            return Some(TerminationCause::Gone);
         }
         if view.pod.metadata.deletion_timestamp.is_some() {
-            return Some(Ending::Deleted);
+            return Some(TerminationCause::Deleted);
         }
         if matches!(view.status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            return Some(Ending::Finished);
+            return Some(TerminationCause::Finished);
         }
         if view.memory.eviction.is_some() {
-            return Some(Ending::Evicted);
+            return Some(TerminationCause::Evicted);
         }
-        self.deadline().is_some_and(|at| at <= view.now).then_some(Ending::Deadline)
+        self.deadline().is_some_and(|at| at <= view.now).then_some(TerminationCause::Deadline)
     }
 
     /// When activeDeadlineSeconds is over.

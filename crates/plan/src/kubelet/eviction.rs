@@ -203,7 +203,7 @@ pub struct Watch {
 
 impl Watch {
     /// Takes in how much is left of everything. What is not known is not short.
-    pub fn look(
+    pub fn observe(
         &mut self,
         policy: &Policy,
         levels: &BTreeMap<Signal, Level>,
@@ -311,7 +311,7 @@ mod tests {
         let mut look = |memory: u64, disk: u64, second: i64| {
             let level = |available| Level { capacity: 100, available };
             let levels = BTreeMap::from([(Signal::Memory, level(memory)), (Signal::Disk, level(disk))]);
-            let (pressures, shortage) = watch.look(&policy, &levels, at(second));
+            let (pressures, shortage) = watch.observe(&policy, &levels, at(second));
             (pressures.memory, pressures.disk, shortage.map(|short| short.threshold.signal))
         };
         assert_eq!(look(50, 50, 0), (false, false, None));

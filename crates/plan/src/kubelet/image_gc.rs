@@ -37,7 +37,7 @@ pub struct Disk {
 
 /// An image as the runtime lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedImage {
     /// Its id.
     pub id: String,
     /// What it takes, in bytes.
@@ -48,7 +48,7 @@ pub struct Listed {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ImageRecord {
-    image: Listed,
+    image: ListedImage,
     first_seen: Timestamp,
     /// By a container, of whatever state.
     last_used: Option<Timestamp>,
@@ -69,7 +69,7 @@ pub struct Removal {
 
 impl Ledger {
     /// Notes which images there are, and which of them containers have.
-    pub fn observe(&mut self, images: Vec<Listed>, in_use: &BTreeSet<String>, now: Timestamp) {
+    pub fn observe(&mut self, images: Vec<ListedImage>, in_use: &BTreeSet<String>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.0);
         for image in images {
             let known = before.remove(&image.id);
@@ -125,8 +125,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    fn listed(id: &str, size: u64) -> Listed {
-        Listed { id: id.into(), size, pinned: id == "pinned" }
+    fn listed(id: &str, size: u64) -> ListedImage {
+        ListedImage { id: id.into(), size, pinned: id == "pinned" }
     }
 
     fn disk(available: u64) -> Disk {

@@ -17,7 +17,7 @@ const PROOFS_MAX: usize = 100;
 /// A login and the secret that holds it, as they are kept: nobody can log in with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Proof {
+pub struct HashedCredential {
     namespace: String,
     name: String,
     /// Empty where nobody could be asked for the secret.
@@ -31,7 +31,7 @@ pub struct Proof {
 enum Access {
     Anybody,
     /// Whoever shows one of these.
-    Holders(Vec<Proof>),
+    Holders(Vec<HashedCredential>),
 }
 
 /// With what a node's images were pulled.
@@ -44,7 +44,7 @@ pub struct Pulls {
     underway: BTreeSet<String>,
 }
 
-impl Proof {
+impl HashedCredential {
     /// That a pod has a secret with this login.
     pub fn of(secret: &Secret, login: &Login) -> Self {
         let meta = &secret.metadata;
@@ -75,7 +75,7 @@ impl Proof {
 
 impl Pulls {
     /// Whether a pod that shows these may use an image that is there, without the registry's word.
-    pub fn admits(&self, id: &str, image: &str, shown: &[Proof]) -> bool {
+    pub fn admits(&self, id: &str, image: &str, shown: &[HashedCredential]) -> bool {
         let Some(names) = self.images.get(id) else { return !self.underway.contains(image) };
         match names.get(repository(image)) {
             Some(Access::Anybody) => true,
@@ -98,7 +98,7 @@ impl Pulls {
     }
 
     /// Notes what a pull has brought, and with what proof.
-    pub fn succeed(&mut self, image: &str, id: &str, proof: Option<Proof>) -> bool {
+    pub fn succeed(&mut self, image: &str, id: &str, proof: Option<HashedCredential>) -> bool {
         let was_underway = self.underway.remove(image);
         let names = self.images.entry(id.to_owned()).or_default();
         let access = names.entry(repository(image).to_owned()).or_insert_with(|| Access::Holders(Vec::new()));
@@ -138,8 +138,8 @@ mod tests {
 
     const IMAGE: &str = "a.io/team/app:v1";
 
-    fn proof(name: &str, uid: &str, login: &str) -> Proof {
-        Proof { login: login.into(), uid: uid.into(), ..Proof::unseen("default", name) }
+    fn proof(name: &str, uid: &str, login: &str) -> HashedCredential {
+        HashedCredential { login: login.into(), uid: uid.into(), ..HashedCredential::unseen("default", name) }
     }
 
     #[test]
@@ -153,8 +153,8 @@ mod tests {
             (Some(proof("other", "2", "x")), true),
             (Some(proof("other", "2", "y")), false),
             (Some(proof("s", "2", "y")), false),
-            (Some(Proof::unseen("default", "s")), true),
-            (Some(Proof::unseen("other", "s")), false),
+            (Some(HashedCredential::unseen("default", "s")), true),
+            (Some(HashedCredential::unseen("other", "s")), false),
         ] {
             assert_eq!(pulls.admits("id", IMAGE, shown.as_slice()), may, "{shown:?}");
         }

@@ -2,7 +2,7 @@
 //!
 //! A pod is either being run or being ended. Running: volumes and a sandbox, init containers
 //! in order, then the regular ones, each kept as the restart policy says. Ending, for
-//! whatever reason ([`Ending`]): containers stop (sidecars last, in reverse order), the sandbox stops, the
+//! whatever reason ([`TerminationCause`]): containers stop (sidecars last, in reverse order), the sandbox stops, the
 //! final status is stored, and a deleted pod's object and remains go away.
 //!
 //! The driver executes the actions in order, notes what failed in [`super::Memory`], looks
@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Container, PodStatus};
 
 use super::action::{Action, Plan, PlannedEvent, Stop};
 use super::backoff::{Failure, PULL_ERROR_SHOWN_S, add_millis, add_seconds};
-use super::decide::{Cx, Decided, Decision, Ending};
+use super::decide::{ContainerDecision, Cx, Decision, TerminationCause};
 use super::probe::{ProbeKind, Timing};
 use super::reason;
 use super::resize::{self, Resize};
@@ -47,13 +47,13 @@ pub fn plan(view: &PodView<'_>) -> Plan {
     let decisions = cx.decisions();
     let statuses = status::container_statuses(&cx, &decisions);
     match status::phase(&cx, &statuses) {
-        "Succeeded" | "Failed" => cx.plan_end(Ending::Finished),
+        "Succeeded" | "Failed" => cx.plan_end(TerminationCause::Finished),
         phase => cx.plan_run(&decisions, phase, statuses),
     }
 }
 
 impl<'a> Cx<'a> {
-    fn plan_run(&self, decisions: &[Decided<'a>], phase: &str, statuses: Statuses) -> Plan {
+    fn plan_run(&self, decisions: &[ContainerDecision<'a>], phase: &str, statuses: Statuses) -> Plan {
         let resize = resize::decide(self);
         let mut plan = Plan {
             status: Some(status::running(self, phase, statuses, &resize)),
@@ -109,7 +109,7 @@ impl<'a> Cx<'a> {
         }
     }
 
-    fn stop_of(&self, (_, container, decision): &Decided<'a>) -> Option<Stop> {
+    fn stop_of(&self, (_, container, decision): &ContainerDecision<'a>) -> Option<Stop> {
         let Decision::Stop { id, grace_s, why } = decision else { return None };
         Some(Stop {
             id: (*id).to_owned(),
@@ -121,12 +121,12 @@ impl<'a> Cx<'a> {
     }
 
     /// Asks for volumes and a sandbox; whether containers may be started after that.
-    fn prepare(&self, decisions: &[Decided<'a>], plan: &mut Plan) -> bool {
+    fn prepare(&self, decisions: &[ContainerDecision<'a>], plan: &mut Plan) -> bool {
         let wanted = decisions.iter().any(|(_, _, d)| !matches!(d, Decision::Done));
         let mut ready = true;
         match &self.view.memory.volumes {
             Volumes::Mounted => {
-                let restarts = |(_, _, decision): &Decided<'a>| matches!(decision, Decision::Start { attempt, .. } if *attempt > 0);
+                let restarts = |(_, _, decision): &ContainerDecision<'a>| matches!(decision, Decision::Start { attempt, .. } if *attempt > 0);
                 if is_changing(self.spec) && decisions.iter().any(restarts) {
                     plan.actions.push(Action::MountVolumes);
                 }
@@ -209,7 +209,7 @@ impl<'a> Cx<'a> {
     }
 
     /// Until when a first probe result is worth waiting for before the status is written.
-    fn hold_until(&self, decisions: &[Decided<'a>]) -> Option<Timestamp> {
+    fn hold_until(&self, decisions: &[ContainerDecision<'a>]) -> Option<Timestamp> {
         let quick = |container: &Container, kind: ProbeKind| {
             kind.of(container).is_some_and(|p| Timing::of(p).initial_delay_s == 0)
         };
@@ -227,9 +227,9 @@ impl<'a> Cx<'a> {
         waiting.max().filter(|at| self.view.now < *at)
     }
 
-    fn plan_end(&self, ending: Ending) -> Plan {
+    fn plan_end(&self, ending: TerminationCause) -> Plan {
         let mut plan = Plan { status: self.final_status(ending), ..Plan::default() };
-        if let (Ending::Deadline, Some(until)) = (ending, self.deadline()) {
+        if let (TerminationCause::Deadline, Some(until)) = (ending, self.deadline()) {
             let event = PlannedEvent {
                 container: String::new(),
                 reason: reason::DEADLINE_EXCEEDED,
@@ -248,8 +248,11 @@ impl<'a> Cx<'a> {
             plan.actions.push(Action::StopSandbox { id: sandbox.id.clone() });
         }
         match ending {
-            Ending::Deadline | Ending::Finished | Ending::Evicted | Ending::Gone => {}
-            Ending::Deleted => match &self.view.memory.delete {
+            TerminationCause::Deadline
+            | TerminationCause::Finished
+            | TerminationCause::Evicted
+            | TerminationCause::Gone => {}
+            TerminationCause::Deleted => match &self.view.memory.delete {
                 ApiDelete::Sent => {}
                 ApiDelete::Failed(failure) if failure.waits(self.view.now) => {
                     sooner(&mut plan.requeue_at, failure.retry_at);
@@ -261,25 +264,27 @@ impl<'a> Cx<'a> {
         if self.view.memory.volumes != Volumes::Unmounted {
             plan.actions.push(Action::UnmountVolumes);
         }
-        let is_over = matches!(ending, Ending::Gone | Ending::Deleted);
-        if is_over || (ending == Ending::Finished && self.view.memory.prune) {
+        let is_over = matches!(ending, TerminationCause::Gone | TerminationCause::Deleted);
+        if is_over || (ending == TerminationCause::Finished && self.view.memory.prune) {
             for sandbox in self.view.sandboxes {
                 plan.actions.push(Action::RemoveSandbox { id: sandbox.id.clone() });
             }
         }
-        plan.finished = ending == Ending::Gone && plan.actions.is_empty();
+        plan.finished = ending == TerminationCause::Gone && plan.actions.is_empty();
         plan
     }
 
     /// All running containers. Sidecars wait for the regular containers and for the sidecars that were started
     /// after them, within the pod's one grace period.
-    fn ending_stops(&self, ending: Ending) -> Vec<Stop> {
+    fn ending_stops(&self, ending: TerminationCause) -> Vec<Stop> {
         let grace_s = match ending {
-            Ending::Gone | Ending::Deleted => {
+            TerminationCause::Gone | TerminationCause::Deleted => {
                 self.view.pod.metadata.deletion_grace_period_seconds.unwrap_or(self.grace_s())
             }
-            Ending::Deadline | Ending::Finished => self.grace_s(),
-            Ending::Evicted => self.view.memory.eviction.as_ref().map_or(0, |eviction| eviction.grace_s),
+            TerminationCause::Deadline | TerminationCause::Finished => self.grace_s(),
+            TerminationCause::Evicted => {
+                self.view.memory.eviction.as_ref().map_or(0, |eviction| eviction.grace_s)
+            }
         };
         // Where in the order of starts a container stands; none for one that nobody waits for.
         let rank = |name: &str| {
@@ -305,14 +310,14 @@ impl<'a> Cx<'a> {
             .collect()
     }
 
-    fn final_status(&self, ending: Ending) -> Option<PodStatus> {
+    fn final_status(&self, ending: TerminationCause) -> Option<PodStatus> {
         let remains = !self.view.sandboxes.is_empty() || !self.view.containers.is_empty();
         match ending {
-            Ending::Gone => None,
+            TerminationCause::Gone => None,
             // What was stored when it ended is the truth; the runtime may know less by now.
-            Ending::Deleted if self.view.memory.delete == ApiDelete::Sent => None,
-            Ending::Finished if !remains && is_terminal(self.view.status) => None,
-            Ending::Deleted if !remains && is_terminal(self.view.status) => None,
+            TerminationCause::Deleted if self.view.memory.delete == ApiDelete::Sent => None,
+            TerminationCause::Finished if !remains && is_terminal(self.view.status) => None,
+            TerminationCause::Deleted if !remains && is_terminal(self.view.status) => None,
             _ => Some(status::ending(self, ending)),
         }
     }

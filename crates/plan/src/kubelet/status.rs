@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::backoff::{Failure, PULL_ERROR_SHOWN_S, add_seconds, go_duration};
 use super::conditions::{DISRUPTION_TARGET, conditions, disruption};
-use super::decide::{Cx, Decided, Decision, Ending};
+use super::decide::{ContainerDecision, Cx, Decision, TerminationCause};
 use super::reason;
 use super::resize::{self, Resize};
 use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, containers, full_name};
@@ -40,10 +40,15 @@ pub(super) fn running(cx: &Cx<'_>, phase: &str, statuses: Statuses, resize: &Res
 }
 
 /// The status of a pod that is being ended.
-pub(super) fn ending(cx: &Cx<'_>, ending: Ending) -> PodStatus {
+pub(super) fn ending(cx: &Cx<'_>, ending: TerminationCause) -> PodStatus {
     let mut statuses = container_statuses(cx, &[]);
     let stopped = !cx.any_running();
-    if stopped && matches!(ending, Ending::Deleted | Ending::Deadline | Ending::Evicted) {
+    if stopped
+        && matches!(
+            ending,
+            TerminationCause::Deleted | TerminationCause::Deadline | TerminationCause::Evicted
+        )
+    {
         for status in statuses.init.iter_mut().chain(&mut statuses.regular) {
             close(status);
         }
@@ -51,12 +56,12 @@ pub(super) fn ending(cx: &Cx<'_>, ending: Ending) -> PodStatus {
     let known = cx.view.status.phase.as_deref().filter(|p| matches!(*p, "Succeeded" | "Failed"));
     let phase = match (known, ending) {
         (Some(known), _) => known,
-        (None, Ending::Deadline | Ending::Evicted) if stopped => "Failed",
-        (None, Ending::Deleted) if stopped => deleted_phase(&statuses),
+        (None, TerminationCause::Deadline | TerminationCause::Evicted) if stopped => "Failed",
+        (None, TerminationCause::Deleted) if stopped => deleted_phase(&statuses),
         _ => shown_phase(cx, phase(cx, &statuses)),
     };
     let mut status = assemble(cx, phase, statuses);
-    if let (Ending::Evicted, Some(eviction)) = (ending, &cx.view.memory.eviction) {
+    if let (TerminationCause::Evicted, Some(eviction)) = (ending, &cx.view.memory.eviction) {
         status.reason = Some(eviction.reason.to_owned());
         status.message = Some(eviction.message.clone());
         if eviction.is_refusal {
@@ -68,7 +73,7 @@ pub(super) fn ending(cx: &Cx<'_>, ending: Ending) -> PodStatus {
         conditions.push(disruption(cx, eviction));
         return status;
     }
-    if ending == Ending::Deadline && known.is_none() {
+    if ending == TerminationCause::Deadline && known.is_none() {
         return PodStatus {
             reason: Some(reason::DEADLINE_EXCEEDED.to_owned()),
             message: Some(DEADLINE_MESSAGE.to_owned()),
@@ -79,7 +84,7 @@ pub(super) fn ending(cx: &Cx<'_>, ending: Ending) -> PodStatus {
 }
 
 /// The status of every container; `decisions` may be empty for a pod that is being ended.
-pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[Decided<'_>]) -> Statuses {
+pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[ContainerDecision<'_>]) -> Statuses {
     let regular = Vec::with_capacity(cx.spec.containers.len());
     let mut statuses = Statuses { init: Vec::new(), regular, ephemeral: Vec::new() };
     for (index, (kind, container)) in cx.containers().enumerate() {

@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Where the pods are whose anti-affinity keeps this one away, each count with its topology key.
-    pub fn repelling(&self, pod: &PodInfo) -> Vec<(String, Arc<DomainCounts>)> {
+    pub fn anti_affinity_counts(&self, pod: &PodInfo) -> Vec<(String, Arc<DomainCounts>)> {
         let topology = self.topology.borrow();
         let terms = topology.anti_affinities().iter().filter(|term| self.selects(&term.selector, pod));
         terms.map(|term| (term.topology_key.clone(), Arc::clone(&term.owners))).collect()

@@ -40,8 +40,8 @@ pub trait Plugin: Send + Sync {
     fn register(&'static self, points: &mut ExtensionPoints);
 
     /// Events that may help a pod that this plugin rejected.
-    fn interest(&self) -> Interest {
-        Interest::NONE
+    fn interest(&self) -> EventMask {
+        EventMask::NONE
     }
 
     /// Whether an event of [`Plugin::interest`] may help this pod.
@@ -237,14 +237,14 @@ pub struct ExtensionPoints {
 pub struct Framework {
     plugins: Vec<&'static dyn Plugin>,
     pub(super) points: ExtensionPoints,
-    interest: Interest,
+    interest: EventMask,
 }
 
 impl Framework {
     /// The framework of some plugins; see [`super::plugins::ALL`] for the usual ones.
     pub fn new(plugins: &[&'static dyn Plugin]) -> Self {
         let mut points = ExtensionPoints::default();
-        let mut interest = Interest::NONE;
+        let mut interest = EventMask::NONE;
         for plugin in plugins {
             plugin.register(&mut points);
             interest = interest | plugin.interest();
@@ -302,22 +302,22 @@ pub enum ClusterEvent<'a> {
 }
 
 impl ClusterEvent<'_> {
-    fn kind(&self) -> Interest {
+    fn kind(&self) -> EventMask {
         match self {
-            Self::NodeAdded(_) => Interest::NODE_ADDED,
+            Self::NodeAdded(_) => EventMask::NODE_ADDED,
             Self::NodeUpdated(_, change) => change.0,
-            Self::PodCame(_) => Interest::POD_CAME,
-            Self::PodLeft(_) => Interest::POD_LEFT,
-            Self::StorageChanged(_) => Interest::STORAGE,
+            Self::PodCame(_) => EventMask::POD_CAME,
+            Self::PodLeft(_) => EventMask::POD_LEFT,
+            Self::StorageChanged(_) => EventMask::STORAGE,
         }
     }
 }
 
 /// A set of kinds of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Interest(u8);
+pub struct EventMask(u8);
 
-impl Interest {
+impl EventMask {
     /// No event.
     pub const NONE: Self = Self(0);
     /// A node came.
@@ -341,7 +341,7 @@ impl Interest {
     }
 }
 
-impl BitOr for Interest {
+impl BitOr for EventMask {
     type Output = Self;
 
     fn bitor(self, other: Self) -> Self {
@@ -351,31 +351,31 @@ impl BitOr for Interest {
 
 /// In what respects a node changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeChange(Interest);
+pub struct NodeChange(EventMask);
 
 impl NodeChange {
     /// In none that matters to pods.
-    pub const NONE: Self = Self(Interest::NONE);
+    pub const NONE: Self = Self(EventMask::NONE);
     /// It is new.
-    pub const ADDED: Self = Self(Interest::NODE_ADDED);
+    pub const ADDED: Self = Self(EventMask::NODE_ADDED);
 
     /// The difference between what was known of a node and what is.
     pub fn between(old: Option<&Node>, new: &Node) -> Self {
         let Some(old) = old else { return Self::ADDED };
-        let mut change = Interest::NONE;
+        let mut change = EventMask::NONE;
         let allocatable = |node: &Node| node.status.as_ref().and_then(|status| status.allocatable.clone());
         if allocatable(old) != allocatable(new) {
-            change = change | Interest::NODE_ALLOCATABLE;
+            change = change | EventMask::NODE_ALLOCATABLE;
         }
         if old.metadata.labels != new.metadata.labels {
-            change = change | Interest::NODE_LABELS;
+            change = change | EventMask::NODE_LABELS;
         }
         let old = old.spec.as_ref();
         let new = new.spec.as_ref();
         let taints = old.and_then(|spec| spec.taints.as_ref()) != new.and_then(|spec| spec.taints.as_ref());
         let cordoned = old.and_then(|spec| spec.unschedulable) != new.and_then(|spec| spec.unschedulable);
         if taints || cordoned {
-            change = change | Interest::NODE_TAINTS;
+            change = change | EventMask::NODE_TAINTS;
         }
         Self(change)
     }

@@ -14,7 +14,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use super::cluster::Cluster;
 use super::framework::Framework;
 use super::pod_info::PodInfo;
-use super::schedule::{Unfit, fits};
+use super::schedule::{FitError, fits};
 use crate::object;
 
 /// Nodes that are looked at; in a larger cluster the choice is among these (kube-scheduler's figure).
@@ -34,7 +34,7 @@ pub fn find(
     framework: &Framework,
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
-    unfit: &Unfit,
+    unfit: &FitError,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Option<Nomination> {
     let policy = pod.spec().and_then(|spec| spec.preemption_policy.as_deref());

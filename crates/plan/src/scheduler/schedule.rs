@@ -40,12 +40,12 @@ pub enum Failure {
     /// The cluster has no node.
     NoNodes,
     /// No node can run it.
-    Unfit(Unfit),
+    Unfit(FitError),
 }
 
 /// No node can run a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unfit {
+pub struct FitError {
     /// How many nodes there are.
     pub nodes: usize,
     /// What was wrong before any node was looked at.
@@ -234,7 +234,7 @@ impl<'a> Cycle<'a> {
         } else {
             said.filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ")
         };
-        Failure::Unfit(Unfit { nodes: self.cluster.len(), pre_filter, rejections, post_filter })
+        Failure::Unfit(FitError { nodes: self.cluster.len(), pre_filter, rejections, post_filter })
     }
 
     /// The nodes that no plugin was asked about, because others were named.
@@ -270,7 +270,7 @@ impl fmt::Display for Failure {
     }
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for FitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "0/{} nodes are available:", self.nodes)?;
         match &self.pre_filter {

@@ -85,7 +85,7 @@ impl Storage {
     }
 
     /// Notes what the binding of a pod is about to promise.
-    pub fn promise(&mut self, pod: &Uid, actions: &[Action]) {
+    pub fn assume_bindings(&mut self, pod: &Uid, actions: &[Action]) {
         for action in actions {
             if let Action::PromiseVolume { name, .. } = action {
                 self.promised.insert(name.clone(), Arc::clone(pod));
@@ -94,7 +94,7 @@ impl Storage {
     }
 
     /// The binding of a pod has ended: what it promised is in the API, or nowhere.
-    pub fn settle(&mut self, pod: &Uid) {
+    pub fn forget_assumed(&mut self, pod: &Uid) {
         self.promised.retain(|_, owner| owner != pod);
     }
 }

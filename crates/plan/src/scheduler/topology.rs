@@ -314,7 +314,7 @@ mod tests {
             let any = PodInfo::new(Arc::new(
                 serde_json::from_value(json!({"metadata": {"namespace": "default"}})).unwrap(),
             ));
-            let kept = cluster.repelling(&any).pop().map(|(_, counts)| (*counts).clone());
+            let kept = cluster.anti_affinity_counts(&any).pop().map(|(_, counts)| (*counts).clone());
             assert_eq!(kept.unwrap_or_default(), owners, "step {step}");
         }
         assert!(fullest > 1, "the changes never filled every domain");

@@ -101,7 +101,7 @@ pub fn disk_bytes(node: &Node) -> i128 {
 
 /// What a node is to do with a volume of its own whose object was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Farewell {
+pub enum OrphanAction {
     /// Remove the directory, then let the object go.
     Remove,
     /// Let the object go; the directory stays.
@@ -110,13 +110,13 @@ pub enum Farewell {
 
 /// Whether, and how, a node is to let go of a volume.
 #[must_use]
-pub fn farewell(volume: &PersistentVolume) -> Option<Farewell> {
+pub fn orphan_action(volume: &PersistentVolume) -> Option<OrphanAction> {
     let held_by = |name: &str| volume.metadata.finalizers.iter().flatten().any(|one| one == name);
     if !is_deleting(&volume.metadata) || !held_by(FINALIZER) || held_by(PROTECTION) {
         return None;
     }
     let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    Some(if policy == Some("Delete") { Farewell::Remove } else { Farewell::Keep })
+    Some(if policy == Some("Delete") { OrphanAction::Remove } else { OrphanAction::Keep })
 }
 
 /// On a volume: a claim has it.
@@ -256,10 +256,10 @@ mod tests {
             volume.metadata.finalizers = Some(finalizers.iter().map(|one| (*one).to_owned()).collect());
             let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH);
             volume.metadata.deletion_timestamp = deleted.then_some(now);
-            farewell(&volume)
+            orphan_action(&volume)
         };
-        assert_eq!(of("Delete", &[FINALIZER], true), Some(Farewell::Remove));
-        assert_eq!(of("Retain", &[FINALIZER], true), Some(Farewell::Keep));
+        assert_eq!(of("Delete", &[FINALIZER], true), Some(OrphanAction::Remove));
+        assert_eq!(of("Retain", &[FINALIZER], true), Some(OrphanAction::Keep));
         assert_eq!(of("Delete", &[FINALIZER, PROTECTION], true), None, "a claim has it");
         assert_eq!(of("Delete", &[FINALIZER], false), None);
         assert_eq!(of("Delete", &["other"], true), None);

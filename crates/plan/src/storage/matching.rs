@@ -65,7 +65,7 @@ pub fn is_promised(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 
 /// The volume with its promise to a claim.
 #[must_use]
-pub fn promised(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
+pub fn with_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
     let mut taken = volume.clone();
     let spec = taken.spec.get_or_insert_default();
     if spec.claim_ref.is_none() {

@@ -2,12 +2,12 @@
 //! much it may.
 //!
 //! A guest yields at every tick of the [`ticker`]. Whether it may go on then is decided by its container's
-//! quota ([`bandwidth`]), and where others compute too, by their shares ([`turns`]).
+//! quota ([`bandwidth`]), and where others compute too, by their shares ([`run_queue`]).
 
 mod bandwidth;
 mod quota;
+mod run_queue;
 mod ticker;
-mod turns;
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -24,8 +24,8 @@ use wasmtime::Engine;
 pub(crate) use bandwidth::Throttling;
 pub(crate) use quota::Quota;
 
+use run_queue::RunQueue;
 use ticker::Ticker;
-use turns::Turns;
 
 /// The share of a container that names none, and the least there is.
 const SHARES_DEFAULT: u64 = 1024;
@@ -49,14 +49,14 @@ impl CpuTime {
 #[derive(Debug)]
 pub(crate) struct Processors {
     ticker: Ticker,
-    turns: Turns,
+    run_queue: RunQueue,
     begun: Instant,
 }
 
 impl Processors {
     /// For guests that run on this many threads.
     pub(crate) fn new(engine: &Engine, threads: usize) -> std::io::Result<Self> {
-        Ok(Self { ticker: Ticker::start(engine)?, turns: Turns::new(threads), begun: Instant::now() })
+        Ok(Self { ticker: Ticker::start(engine)?, run_queue: RunQueue::new(threads), begun: Instant::now() })
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Cpu {
     used: CpuTime,
     shares: AtomicU64,
     /// Time by share, as far as others waited for it.
-    had: AtomicU64,
+    vruntime: AtomicU64,
     quota: Quota,
     /// What the container shares with the others of its pod.
     pod: Arc<Quota>,
@@ -78,7 +78,7 @@ impl Cpu {
         Self {
             used: CpuTime::default(),
             shares: AtomicU64::new(SHARES_DEFAULT),
-            had: AtomicU64::new(0),
+            vruntime: AtomicU64::new(0),
             quota: Quota::default(),
             pod,
         }
@@ -121,12 +121,12 @@ impl Cpu {
         let mut guest = pin!(guest);
         let yields = Arc::new(Yields::default());
         let waker = Waker::from(Arc::clone(&yields));
-        let mut place = processors.turns.place();
+        let mut position = processors.run_queue.position();
         // What the last turn cost, while the guest wants another.
         let mut computing = None;
         loop {
             if let Some(cost) = computing.take() {
-                poll_fn(|cx| place.poll(cx, &self.had, cost)).await;
+                poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
             }
             let turn = poll_fn(|cx| {
                 if let Some(wait) = self.wait(processors) {
@@ -143,7 +143,7 @@ impl Cpu {
                         Poll::Ready(Turn::Yielded(spent))
                     }
                     Poll::Pending => {
-                        place.leave();
+                        position.leave();
                         Poll::Pending
                     }
                 }
@@ -151,7 +151,7 @@ impl Cpu {
             match turn.await {
                 Turn::Ended(output) => return output,
                 Turn::Throttled(wait) => {
-                    place.leave();
+                    position.leave();
                     let begun = Instant::now();
                     tokio::time::sleep(wait).await;
                     self.quota.waited(begun.elapsed());

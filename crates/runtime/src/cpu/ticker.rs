@@ -35,7 +35,7 @@ struct Shared {
 
 /// A guest on a thread.
 #[derive(Debug)]
-pub(crate) struct Running<'a> {
+pub(crate) struct RunningGuest<'a> {
     shared: &'a Shared,
     is_limited: bool,
 }
@@ -51,7 +51,7 @@ impl Ticker {
     }
 
     /// To be called before a guest runs, and held until it yields.
-    pub(crate) fn running(&self, is_limited: bool) -> Running<'_> {
+    pub(crate) fn running(&self, is_limited: bool) -> RunningGuest<'_> {
         self.shared.running.fetch_add(1, Ordering::SeqCst);
         if is_limited {
             self.shared.limited.fetch_add(1, Ordering::SeqCst);
@@ -59,11 +59,11 @@ impl Ticker {
         if self.shared.parked.load(Ordering::SeqCst) {
             self.thread.unpark();
         }
-        Running { shared: &self.shared, is_limited }
+        RunningGuest { shared: &self.shared, is_limited }
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningGuest<'_> {
     fn drop(&mut self) {
         self.shared.running.fetch_sub(1, Ordering::SeqCst);
         if self.is_limited {

@@ -9,7 +9,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::{Directory, FileNode, Result};
 use super::operations::Names;
-use super::path::{Base, find};
+use super::path::{BaseDirectory, find};
 use super::permissions::{Credentials, SEARCH, WRITE};
 
 /// Longest value, in bytes.
@@ -26,7 +26,7 @@ pub struct Bucket(pub(super) Directory, Option<Arc<Credentials>>);
 
 impl Bucket {
     fn find(&self, key: &str) -> Result<Option<FileNode>> {
-        let base = Base { directory: self.0.clone(), is_root: false, who: self.1.clone() };
+        let base = BaseDirectory { directory: self.0.clone(), is_root: false, who: self.1.clone() };
         Ok(find(&base, &file_name(key)?, false)?.node)
     }
 

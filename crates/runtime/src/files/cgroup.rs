@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::generated::Generated;
+use super::generated::GeneratedDirectory;
 use crate::account::Account;
 use crate::process::PROCESSES_MAX;
 
@@ -17,9 +17,9 @@ const WEIGHTS: (u64, u64) = (1, 10_000);
 const SHARES: (u64, u64) = (2, 262_144);
 
 /// The files of the container that has this account.
-pub(super) fn directory(account: &Arc<Account>) -> Generated {
+pub(super) fn directory(account: &Arc<Account>) -> GeneratedDirectory {
     let account = Arc::downgrade(account);
-    Generated::new(move || {
+    GeneratedDirectory::new(move || {
         let files = account.upgrade().map(|account| files(&account)).unwrap_or_default();
         files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
     })

@@ -17,43 +17,45 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, FsError, FsResult, IoEr
 use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::Files;
-use super::device::Standard;
+use super::device::StandardStream;
 use super::node::{Identity, NewTimes, Open, Result};
-use super::operations::{self, Names, Opened};
-use super::path::Base;
+use super::operations::{self, FileDescription, Names};
+use super::path::BaseDirectory;
 use super::stream::{self, Reader, Writer};
 use crate::handles::{give, retag};
 
 /// What a guest's descriptor is.
-struct Held {
-    what: Opened,
+struct DescriptorEntry {
+    what: FileDescription,
     _turn: OwnedSemaphorePermit,
 }
 
 impl Files<'_> {
-    fn opened(&self, fd: &Resource<Descriptor>) -> FsResult<Opened> {
-        Ok(self.table.get(&retag::<_, Held>(fd))?.what.clone())
+    fn opened(&self, fd: &Resource<Descriptor>) -> FsResult<FileDescription> {
+        Ok(self.table.get(&retag::<_, DescriptorEntry>(fd))?.what.clone())
     }
 
-    fn directory(&self, fd: &Resource<Descriptor>) -> FsResult<Base> {
+    fn directory(&self, fd: &Resource<Descriptor>) -> FsResult<BaseDirectory> {
         match self.opened(fd)? {
-            Opened::Directory(base) => Ok(base),
-            Opened::File { .. } => Err(ErrorCode::NotDirectory.into()),
+            FileDescription::Directory(base) => Ok(base),
+            FileDescription::File { .. } => Err(ErrorCode::NotDirectory.into()),
         }
     }
 
     fn readable(&self, fd: &Resource<Descriptor>) -> FsResult<Open> {
         match self.opened(fd)? {
-            Opened::File { file, read: true, .. } => Ok(file),
-            Opened::File { .. } => Err(ErrorCode::BadDescriptor.into()),
-            Opened::Directory(_) => Err(ErrorCode::IsDirectory.into()),
+            FileDescription::File { file, read: true, .. } => Ok(file),
+            FileDescription::File { .. } => Err(ErrorCode::BadDescriptor.into()),
+            FileDescription::Directory(_) => Err(ErrorCode::IsDirectory.into()),
         }
     }
 
     fn writable(&self, fd: &Resource<Descriptor>) -> FsResult<Open> {
         match self.opened(fd)? {
-            Opened::File { file, write: true, .. } => Ok(file),
-            Opened::File { .. } | Opened::Directory(_) => Err(ErrorCode::BadDescriptor.into()),
+            FileDescription::File { file, write: true, .. } => Ok(file),
+            FileDescription::File { .. } | FileDescription::Directory(_) => {
+                Err(ErrorCode::BadDescriptor.into())
+            }
         }
     }
 
@@ -62,22 +64,22 @@ impl Files<'_> {
     }
 
     /// A standard stream to write to.
-    fn output(&mut self, standard: Standard) -> FsResult<Resource<DynOutputStream>> {
+    fn output(&mut self, standard: StandardStream) -> FsResult<Resource<DynOutputStream>> {
         let stream = match standard {
-            Standard::Input => return Err(ErrorCode::BadDescriptor.into()),
-            Standard::Output => self.cli().get_stdout(),
-            Standard::Error => self.cli().get_stderr(),
+            StandardStream::Input => return Err(ErrorCode::BadDescriptor.into()),
+            StandardStream::Output => self.cli().get_stdout(),
+            StandardStream::Error => self.cli().get_stderr(),
         };
         stream.map_err(FsError::trap)
     }
 
     fn turn(&self) -> Result<OwnedSemaphorePermit> {
         let root = self.root.ok_or(ErrorCode::BadDescriptor)?;
-        root.turn().ok_or(ErrorCode::InsufficientMemory)
+        root.open_file_permit().ok_or(ErrorCode::InsufficientMemory)
     }
 
-    fn hold(&mut self, what: Opened, turn: OwnedSemaphorePermit) -> FsResult<Resource<Descriptor>> {
-        Ok(give(&self.table.push(Held { what, _turn: turn })?))
+    fn hold(&mut self, what: FileDescription, turn: OwnedSemaphorePermit) -> FsResult<Resource<Descriptor>> {
+        Ok(give(&self.table.push(DescriptorEntry { what, _turn: turn })?))
     }
 }
 
@@ -89,9 +91,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 impl preopens::Host for Files<'_> {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         let Some(root) = self.root else { return Ok(Vec::new()) };
-        let what = Opened::Directory(root.base());
+        let what = FileDescription::Directory(root.base());
         let turn = self.turn()?;
-        Ok(vec![(give(&self.table.push(Held { what, _turn: turn })?), "/".to_owned())])
+        Ok(vec![(give(&self.table.push(DescriptorEntry { what, _turn: turn })?), "/".to_owned())])
     }
 }
 
@@ -115,8 +117,8 @@ impl HostDescriptor for Files<'_> {
         _: Advice,
     ) -> FsResult<()> {
         match self.opened(&fd)? {
-            Opened::File { .. } => Ok(()),
-            Opened::Directory(_) => Err(ErrorCode::BadDescriptor.into()),
+            FileDescription::File { .. } => Ok(()),
+            FileDescription::Directory(_) => Err(ErrorCode::BadDescriptor.into()),
         }
     }
 
@@ -126,10 +128,10 @@ impl HostDescriptor for Files<'_> {
 
     async fn get_flags(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorFlags> {
         let flags = match self.opened(&fd)? {
-            Opened::Directory(base) => {
+            FileDescription::Directory(base) => {
                 DescriptorFlags::READ | when(base.directory.is_writable(), DescriptorFlags::MUTATE_DIRECTORY)
             }
-            Opened::File { read, write, .. } => {
+            FileDescription::File { read, write, .. } => {
                 when(read, DescriptorFlags::READ) | when(write, DescriptorFlags::WRITE)
             }
         };
@@ -138,8 +140,8 @@ impl HostDescriptor for Files<'_> {
 
     async fn get_type(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorType> {
         Ok(match self.opened(&fd)? {
-            Opened::Directory(_) => DescriptorType::Directory,
-            Opened::File { file, .. } => file.kind(),
+            FileDescription::Directory(_) => DescriptorType::Directory,
+            FileDescription::File { file, .. } => file.kind(),
         })
     }
 
@@ -272,7 +274,7 @@ impl HostDescriptor for Files<'_> {
     }
 
     fn drop(&mut self, fd: Resource<Descriptor>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Held>(&fd))?;
+        self.table.delete(give::<_, DescriptorEntry>(&fd))?;
         Ok(())
     }
 

@@ -14,9 +14,9 @@ pub(super) const ALL: [(&str, Device); 7] = [
     ("/dev/zero", Device::Zero),
     ("/dev/random", Device::Random),
     ("/dev/urandom", Device::Random),
-    ("/dev/stdin", Device::Standard(Standard::Input)),
-    ("/dev/stdout", Device::Standard(Standard::Output)),
-    ("/dev/stderr", Device::Standard(Standard::Error)),
+    ("/dev/stdin", Device::Standard(StandardStream::Input)),
+    ("/dev/stdout", Device::Standard(StandardStream::Output)),
+    ("/dev/stderr", Device::Standard(StandardStream::Error)),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,11 +25,11 @@ pub(crate) enum Device {
     Zero,
     Random,
     /// A standard stream of whoever opens it. It is read and written as that, and not as a file.
-    Standard(Standard),
+    Standard(StandardStream),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standard {
+pub(crate) enum StandardStream {
     Input,
     Output,
     Error,

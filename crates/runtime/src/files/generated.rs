@@ -9,13 +9,13 @@ use super::permissions::Permissions;
 use super::tree::{self, Contents, Tree};
 
 /// Files by their relative paths, with their contents.
-pub(super) type Texts = Vec<(String, String)>;
+pub(super) type GeneratedFiles = Vec<(String, String)>;
 
 /// A read-only directory, and what says its files.
-pub(crate) struct Generated(Box<dyn Fn() -> Texts + Send + Sync>);
+pub(crate) struct GeneratedDirectory(Box<dyn Fn() -> GeneratedFiles + Send + Sync>);
 
-impl Generated {
-    pub(super) fn new(texts: impl Fn() -> Texts + Send + Sync + 'static) -> Self {
+impl GeneratedDirectory {
+    pub(super) fn new(texts: impl Fn() -> GeneratedFiles + Send + Sync + 'static) -> Self {
         Self(Box::new(texts))
     }
 
@@ -41,7 +41,7 @@ impl Generated {
     pub(super) fn directory(&self) -> Result<Arc<tree::Directory>> {
         let texts = (self.0)();
         let bytes = texts.iter().map(|(_, text)| text.len() as u64).sum();
-        let top = Tree::plant(Contents::Memory, bytes, None, Permissions::of_root(0o555));
+        let top = Tree::create_root(Contents::Memory, bytes, None, Permissions::of_root(0o555));
         for (path, text) in texts {
             let (parent, name) = path.rsplit_once('/').unwrap_or(("", &path));
             let file = super::below(Arc::clone(&top), parent, true)?.create_file(name, None)?;

@@ -19,7 +19,7 @@ use rustix::io::Errno;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::device::Device;
-use super::generated::Generated;
+use super::generated::GeneratedDirectory;
 use super::host_device::HostDevice;
 use super::node::{FileNode, Identity, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
@@ -49,7 +49,7 @@ pub(super) enum Source {
     Device(Device),
     HostDevice(Arc<HostDevice>),
     /// What the runtime tells by files.
-    Generated(Generated),
+    Generated(GeneratedDirectory),
     /// A directory of a volume in memory, or of an image, whose files stay while it is held.
     Tree {
         top: Arc<tree::Directory>,

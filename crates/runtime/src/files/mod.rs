@@ -52,15 +52,15 @@ use wasmtime_wasi::p2::bindings::filesystem::{preopens, types};
 use crate::account::Account;
 pub use bucket::Bucket;
 use device::Device;
-pub(crate) use device::Standard;
-use generated::Generated;
+pub(crate) use device::StandardStream;
+use generated::GeneratedDirectory;
 pub(crate) use host::stat_without_links;
 use host::{Mount, Source};
 pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, Open, Result as FileResult};
-pub(crate) use operations::{Names, Opened, hash};
-pub(crate) use path::{Base, PATH_BYTES_MAX};
+pub(crate) use operations::{FileDescription, Names, hash};
+pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
 use path::{find, is_within, make_directories};
 pub(crate) use permissions::{Credentials, Permissions};
 use proc::MountTable;
@@ -124,13 +124,13 @@ pub(crate) struct Layout<'a> {
 pub(crate) struct MountPoint {
     /// Where, as an absolute path.
     pub(crate) at: String,
-    pub(crate) what: What,
+    pub(crate) what: MountSource,
     pub(crate) writable: bool,
     /// The group to which it belongs (`fsGroup`), if it is one of the pod's volumes.
     pub(crate) group: Option<u32>,
 }
 
-pub(crate) enum What {
+pub(crate) enum MountSource {
     /// The real path of a directory of the host.
     Directory(PathBuf),
     /// That of a file.
@@ -139,7 +139,7 @@ pub(crate) enum What {
     Text(String),
     Device(Device),
     HostDevice(HostDevice),
-    Generated(Generated),
+    Generated(GeneratedDirectory),
     /// A directory of an image.
     Image(coracle_images::Root, String),
     /// A directory of a volume in memory.
@@ -164,13 +164,13 @@ impl Root {
         let (user, group) = layout.image_owner;
         let permissions = Permissions { mode: 0o755, user, group };
         let path = image.as_ref().map(coracle_images::Root::path);
-        let top = Tree::plant(contents, bytes_max, path, permissions);
+        let top = Tree::create_root(contents, bytes_max, path, permissions);
         let root = Directory::Tree(Arc::clone(&top), true);
         // Those that others are mounted in come first.
         mounts.sort_by_cached_key(|mount| mount.at.matches('/').count());
         for (at, device) in device::ALL {
             let failed = |why| MountFailed { at: at.to_owned(), why };
-            mount(&root, at, What::Device(device), true, None).map_err(failed)?;
+            mount(&root, at, MountSource::Device(device), true, None).map_err(failed)?;
         }
         let table = MountTable::new(writable);
         let has_own_proc = mounts.iter().any(|mount| is_within(&mount.at, proc::PATH));
@@ -178,13 +178,13 @@ impl Root {
             let directory = proc::directory(Arc::clone(&table), layout.sysctls);
             let directory =
                 directory.masked(proc::PATH, layout.restrictions.masks(|mask| is_within(mask, proc::PATH)));
-            mount(&root, proc::PATH, What::Generated(directory), false, None)
+            mount(&root, proc::PATH, MountSource::Generated(directory), false, None)
                 .map_err(|why| MountFailed { at: proc::PATH.to_owned(), why })?;
             table.add(proc::PATH.to_owned(), "proc", false);
         }
         let mut written = Vec::new();
         for MountPoint { at, what, writable, group } in mounts {
-            if let (true, What::Directory(path)) = (writable, &what) {
+            if let (true, MountSource::Directory(path)) = (writable, &what) {
                 written.push(path.clone());
             }
             let file_system = proc::file_system(&what);
@@ -212,19 +212,19 @@ impl Root {
     }
 
     /// The directory `/`, as a guest has it.
-    pub(crate) fn base(&self) -> Base {
+    pub(crate) fn base(&self) -> BaseDirectory {
         match &self.0.top {
             Some(top) => {
                 let directory = Directory::Tree(Arc::clone(top), self.0.writable);
                 let who = (!self.0.credentials.is_root()).then(|| Arc::clone(&self.0.credentials));
-                Base { directory, is_root: true, who }
+                BaseDirectory { directory, is_root: true, who }
             }
             None => unreachable!("taken only when dropped"),
         }
     }
 
     /// The right to have one more file open; none where a guest has too many.
-    pub(crate) fn turn(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn open_file_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.0.turns).try_acquire_owned().ok()
     }
 
@@ -237,15 +237,15 @@ impl Root {
     ///
     /// # Errors
     /// When there is no place for them.
-    pub(crate) fn show_limits(&self, account: &Arc<Account>) -> FileResult<()> {
+    pub(crate) fn mount_cgroup_files(&self, account: &Arc<Account>) -> FileResult<()> {
         let Some(top) = &self.0.top else { return Ok(()) };
         let root = Directory::Tree(Arc::clone(top), true);
-        let base = Base::root(root.clone());
+        let base = BaseDirectory::root(root.clone());
         if find(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some()) {
             return Ok(());
         }
         let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.masks.clone());
-        mount(&root, cgroup::PATH, What::Generated(directory), false, None)?;
+        mount(&root, cgroup::PATH, MountSource::Generated(directory), false, None)?;
         self.0.mounts.add(cgroup::PATH.to_owned(), "cgroup2", false);
         Ok(())
     }
@@ -284,8 +284,8 @@ impl Root {
 /// # Errors
 /// When there is none, or it has more than `bytes_max` bytes.
 pub(crate) fn read_of_image(image: &coracle_images::Root, path: &str, bytes_max: u64) -> FileResult<Vec<u8>> {
-    let top = Tree::plant(Contents::Memory, 0, Some(image.path()), Permissions::of_root(0o755));
-    let base = Base::root(Directory::Tree(top, false));
+    let top = Tree::create_root(Contents::Memory, 0, Some(image.path()), Permissions::of_root(0o755));
+    let base = BaseDirectory::root(Directory::Tree(top, false));
     match find(&base, path.trim_start_matches('/'), true)?.node()? {
         FileNode::File(file) => read_all(&file, bytes_max),
         _ => Err(types::ErrorCode::IsDirectory),
@@ -311,31 +311,39 @@ fn read_all(file: &node::File, bytes_max: u64) -> node::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn mount(root: &Directory, at: &str, what: What, writable: bool, group: Option<u32>) -> node::Result<()> {
+fn mount(
+    root: &Directory,
+    at: &str,
+    what: MountSource,
+    writable: bool,
+    group: Option<u32>,
+) -> node::Result<()> {
     let source = match what {
-        What::Directory(path) => Source::Directory(path),
-        What::File(path) => Source::File(path),
-        What::Text(text) => {
+        MountSource::Directory(path) => Source::Directory(path),
+        MountSource::File(path) => Source::File(path),
+        MountSource::Text(text) => {
             let top = Permissions::of_root(0o755);
-            let file =
-                Tree::plant(Contents::Memory, text.len() as u64, None, top).create_file("text", None)?;
+            let file = Tree::create_root(Contents::Memory, text.len() as u64, None, top)
+                .create_file("text", None)?;
             file.open(true, false)?.write(text.as_bytes(), None)?;
             Source::Text(file)
         }
-        What::Device(device) => Source::Device(device),
-        What::HostDevice(device) => Source::HostDevice(Arc::new(device)),
-        What::Generated(directory) => Source::Generated(directory),
-        What::Image(image, path) => {
+        MountSource::Device(device) => Source::Device(device),
+        MountSource::HostDevice(device) => Source::HostDevice(Arc::new(device)),
+        MountSource::Generated(directory) => Source::Generated(directory),
+        MountSource::Image(image, path) => {
             let top = Permissions::of_root(0o755);
-            let top = Tree::plant(Contents::Memory, 0, Some(image.path()), top);
+            let top = Tree::create_root(Contents::Memory, 0, Some(image.path()), top);
             Source::Tree { top: below(top, &path, false)?, _image: Some(image) }
         }
-        What::Memory(volume, path) => Source::Tree { top: below(volume.0, &path, true)?, _image: None },
+        MountSource::Memory(volume, path) => {
+            Source::Tree { top: below(volume.0, &path, true)?, _image: None }
+        }
     };
     let (parent, name) = at.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
     let parent = make_directories(root, parent)?;
     // A mount in the place of a link goes where the link leads.
-    let base = Base::root(root.clone());
+    let base = BaseDirectory::root(root.clone());
     let found = find(&base, at.trim_start_matches('/'), true)?;
     let (parent, name) = found.place.unwrap_or((parent, name.to_owned()));
     parent.mount(&name, Mount::new(source, writable, group))
@@ -343,7 +351,7 @@ fn mount(root: &Directory, at: &str, what: What, writable: bool, group: Option<u
 
 /// Makes the directory that everybody may write to.
 fn make_temporary(root: &Directory) -> node::Result<()> {
-    let base = Base::root(root.clone());
+    let base = BaseDirectory::root(root.clone());
     // One that the image has keeps its mode, and a volume its own.
     if find(&base, TEMPORARY, true)?.node.is_none()
         && let Directory::Tree(directory, _) = make_directories(root, TEMPORARY)?
@@ -362,7 +370,7 @@ fn below(top: Arc<tree::Directory>, path: &str, make: bool) -> node::Result<Arc<
     let top = Directory::Tree(top, make);
     let node = match make {
         true => FileNode::Directory(make_directories(&top, path)?),
-        false => find(&Base::root(top), path, true)?.node()?,
+        false => find(&BaseDirectory::root(top), path, true)?.node()?,
     };
     match node {
         FileNode::Directory(Directory::Tree(directory, _)) => Ok(directory),
@@ -419,7 +427,7 @@ impl Volumes {
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
         let top = Permissions { group: group.unwrap_or_default(), ..Permissions::of_root(mode) };
         let bytes_max = bytes_max.unwrap_or(MEMORY_BYTES_DEFAULT);
-        let make = || Volume(Tree::plant(Contents::Memory, bytes_max, None, top));
+        let make = || Volume(Tree::create_root(Contents::Memory, bytes_max, None, top));
         volumes.entry(name.to_owned()).or_insert_with(make).clone()
     }
 }

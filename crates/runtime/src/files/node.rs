@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use wasmtime_wasi::p2::bindings::clocks::wall_clock::Datetime;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
-use super::device::{Device, Standard};
+use super::device::{Device, StandardStream};
 use super::host::{self, Mount};
 use super::host_device::{HostDevice, OpenDevice, device_stat};
 use super::permissions::{Credentials, Permissions};
@@ -206,7 +206,9 @@ impl Directory {
     /// Another name for a file that `from` has under `old_name`. Both are in one tree or one mount.
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
         match (self, from) {
-            (Self::Tree(to, _), Self::Tree(from, _)) if to.is_beside(from) => to.link(name, from, old_name),
+            (Self::Tree(to, _), Self::Tree(from, _)) if to.is_in_same_tree(from) => {
+                to.link(name, from, old_name)
+            }
             (Self::Host(to), Self::Host(from)) => to.link(name, from, old_name),
             _ => Err(ErrorCode::CrossDevice),
         }
@@ -229,7 +231,9 @@ impl Directory {
     /// Gives what is here under `name` a new name, in place of what has that.
     pub(super) fn rename(&self, name: &str, to: &Self, new_name: &str) -> Result<()> {
         match (self, to) {
-            (Self::Tree(from, _), Self::Tree(to, _)) if from.is_beside(to) => from.rename(name, to, new_name),
+            (Self::Tree(from, _), Self::Tree(to, _)) if from.is_in_same_tree(to) => {
+                from.rename(name, to, new_name)
+            }
             (Self::Host(from), Self::Host(to)) => from.rename(name, to, new_name),
             _ => Err(ErrorCode::CrossDevice),
         }
@@ -322,7 +326,7 @@ impl Open {
     }
 
     /// The standard stream that it stands for, if any.
-    pub(crate) fn standard(&self) -> Option<Standard> {
+    pub(crate) fn standard(&self) -> Option<StandardStream> {
         if let Self::Device(Device::Standard(stream)) = self { Some(*stream) } else { None }
     }
 

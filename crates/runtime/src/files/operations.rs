@@ -11,7 +11,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{
 };
 
 use super::node::{Directory, File, FileNode, Identity, NewTimes, Open, Result};
-use super::path::{Base, check_path, find};
+use super::path::{BaseDirectory, check_path, find};
 use super::permissions::{Credentials, Permissions, READ, WRITE};
 
 /// Names of a directory that are fetched at a time.
@@ -29,12 +29,12 @@ pub(crate) fn hash(identity: Identity) -> (u64, u64) {
 
 /// What a guest has opened.
 #[derive(Clone)]
-pub(crate) enum Opened {
-    Directory(Base),
+pub(crate) enum FileDescription {
+    Directory(BaseDirectory),
     File { file: Open, read: bool, write: bool },
 }
 
-impl Opened {
+impl FileDescription {
     pub(crate) fn identity(&self) -> Result<Identity> {
         match self {
             Self::Directory(base) => base.directory.identity(),
@@ -65,7 +65,7 @@ impl Opened {
     }
 }
 
-impl Base {
+impl BaseDirectory {
     pub(crate) fn identity(&self) -> Result<Identity> {
         self.directory.identity()
     }
@@ -80,7 +80,7 @@ impl Base {
             return Err(ErrorCode::Exist);
         }
         let who = found.who.clone();
-        let (parent, name) = found.place()?;
+        let (parent, name) = found.into_writable_entry()?;
         parent.create_directory(&name, who.as_deref())
     }
 
@@ -132,12 +132,12 @@ impl Base {
         if matches!(old.node, Some(FileNode::Directory(_))) {
             return Err(ErrorCode::NotPermitted);
         }
-        let (old_parent, old_name) = old.place()?;
+        let (old_parent, old_name) = old.into_writable_entry()?;
         let new = find(to, new_path, false)?;
         if new.node.is_some() {
             return Err(ErrorCode::Exist);
         }
-        let (parent, name) = new.place()?;
+        let (parent, name) = new.into_writable_entry()?;
         parent.link(&name, &old_parent, &old_name)
     }
 
@@ -170,7 +170,7 @@ impl Base {
         if found.node.is_some() {
             return Err(ErrorCode::Exist);
         }
-        let (parent, name) = found.place()?;
+        let (parent, name) = found.into_writable_entry()?;
         parent.create_link(&name, target)
     }
 
@@ -190,7 +190,7 @@ impl Base {
         follow: bool,
         how: OpenFlags,
         flags: DescriptorFlags,
-    ) -> Result<Opened> {
+    ) -> Result<FileDescription> {
         let synchronous = DescriptorFlags::FILE_INTEGRITY_SYNC
             | DescriptorFlags::DATA_INTEGRITY_SYNC
             | DescriptorFlags::REQUESTED_WRITE_SYNC;
@@ -208,7 +208,7 @@ impl Base {
             let who = found.who.clone();
             let file = match found.node {
                 None if create => {
-                    let (parent, name) = found.place()?;
+                    let (parent, name) = found.into_writable_entry()?;
                     match parent.create_file(&name, who.as_deref()) {
                         // Somebody else made it meanwhile.
                         Err(ErrorCode::Exist) if !exclusive => continue,
@@ -224,7 +224,7 @@ impl Base {
                 }
                 Some(FileNode::Directory(directory)) => {
                     let is_root = self.is_root && directory.identity()? == self.directory.identity()?;
-                    return Ok(Opened::Directory(Self { directory, is_root, who }));
+                    return Ok(FileDescription::Directory(Self { directory, is_root, who }));
                 }
                 Some(FileNode::File(_)) if how.contains(OpenFlags::DIRECTORY) => {
                     return Err(ErrorCode::NotDirectory);
@@ -259,12 +259,12 @@ fn reads(flags: DescriptorFlags) -> bool {
     flags.contains(DescriptorFlags::READ) || !flags.contains(DescriptorFlags::WRITE)
 }
 
-fn open_file(file: &File, flags: DescriptorFlags, truncate: bool) -> Result<Opened> {
+fn open_file(file: &File, flags: DescriptorFlags, truncate: bool) -> Result<FileDescription> {
     let write = flags.contains(DescriptorFlags::WRITE);
     if (write || truncate) && !file.is_writable() {
         return Err(ErrorCode::ReadOnly);
     }
-    Ok(Opened::File { file: file.open(write || truncate, truncate)?, read: reads(flags), write })
+    Ok(FileDescription::File { file: file.open(write || truncate, truncate)?, read: reads(flags), write })
 }
 
 /// The names in a directory, a part of them at a time.

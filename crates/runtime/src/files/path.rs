@@ -19,14 +19,14 @@ const LINKS_MAX: usize = 40;
 /// A directory that a guest has, where its paths begin. They do not lead above it, unless it is the
 /// container's root, above which there is nothing.
 #[derive(Clone)]
-pub(crate) struct Base {
+pub(crate) struct BaseDirectory {
     pub(super) directory: Directory,
     pub(super) is_root: bool,
     /// Who asks; none may do everything.
     pub(super) who: Option<Arc<Credentials>>,
 }
 
-impl Base {
+impl BaseDirectory {
     /// The root of a container's files, for the runtime itself: no permission is checked.
     pub(super) fn root(directory: Directory) -> Self {
         Self { directory, is_root: true, who: None }
@@ -47,7 +47,7 @@ impl ResolvedPath {
     }
 
     /// The place to change, which a guest must be allowed to.
-    pub(super) fn place(self) -> Result<(Directory, String)> {
+    pub(super) fn into_writable_entry(self) -> Result<(Directory, String)> {
         let (directory, name) = self.place.ok_or(ErrorCode::Busy)?;
         if !directory.is_writable() {
             return Err(ErrorCode::ReadOnly);
@@ -63,13 +63,13 @@ impl ResolvedPath {
         if let (Some(who), Some((directory, _)), Some(node)) = (&self.who, &self.place, &self.node) {
             who.check_sticky(directory.permissions(who)?, node.permissions(who)?)?;
         }
-        self.place()
+        self.into_writable_entry()
     }
 }
 
 /// Follows `path`; also through a link at its end if `follow`. A last name that leads to nothing is no
 /// error: something may be made there.
-pub(super) fn find(base: &Base, path: &str, follow: bool) -> Result<ResolvedPath> {
+pub(super) fn find(base: &BaseDirectory, path: &str, follow: bool) -> Result<ResolvedPath> {
     if path.is_empty() {
         return Err(ErrorCode::NoEntry);
     }
@@ -128,7 +128,7 @@ pub(super) fn find(base: &Base, path: &str, follow: bool) -> Result<ResolvedPath
 
 /// The directory at an absolute path, made where it is not there.
 pub(super) fn make_directories(root: &Directory, path: &str) -> Result<Directory> {
-    let base = Base::root(root.clone());
+    let base = BaseDirectory::root(root.clone());
     let path = path.trim_matches('/');
     let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
     let mut directory = root.clone();

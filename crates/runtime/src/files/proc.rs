@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::What;
-use super::generated::Generated;
+use super::MountSource;
+use super::generated::GeneratedDirectory;
 
 /// Where the directory is.
 pub(super) const PATH: &str = "/proc";
@@ -52,8 +52,8 @@ impl MountTable {
 }
 
 /// The directory `/proc` of a container with these mounts, in a pod that sets `sysctls`.
-pub(super) fn directory(mounts: Arc<MountTable>, sysctls: HashMap<String, String>) -> Generated {
-    Generated::new(move || {
+pub(super) fn directory(mounts: Arc<MountTable>, sysctls: HashMap<String, String>) -> GeneratedDirectory {
+    GeneratedDirectory::new(move || {
         let parameters = SYSCTLS.iter().map(|(name, default)| {
             let value = sysctls.get(*name).map_or(*default, String::as_str);
             (format!("sys/{}", name.replace('.', "/")), format!("{value}\n"))
@@ -65,13 +65,13 @@ pub(super) fn directory(mounts: Arc<MountTable>, sysctls: HashMap<String, String
 }
 
 /// The type of Linux's file systems that behaves most like it.
-pub(super) fn file_system(what: &What) -> &'static str {
+pub(super) fn file_system(what: &MountSource) -> &'static str {
     match what {
-        What::Directory(_) | What::File(_) => "hostfs",
-        What::Text(_) | What::Memory(..) => "tmpfs",
-        What::Device(_) | What::HostDevice(_) => "devtmpfs",
-        What::Generated(_) => "sysfs",
-        What::Image(..) => "overlay",
+        MountSource::Directory(_) | MountSource::File(_) => "hostfs",
+        MountSource::Text(_) | MountSource::Memory(..) => "tmpfs",
+        MountSource::Device(_) | MountSource::HostDevice(_) => "devtmpfs",
+        MountSource::Generated(_) => "sysfs",
+        MountSource::Image(..) => "overlay",
     }
 }
 
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_table_is_sorted_and_has_escapes() {
         let table = MountTable::new(false);
-        table.add("/my data".to_owned(), file_system(&What::Directory("/x".into())), false);
+        table.add("/my data".to_owned(), file_system(&MountSource::Directory("/x".into())), false);
         table.add("/cache".to_owned(), "tmpfs", true);
         let expected =
             "overlay / overlay ro 0 0\ntmpfs /cache tmpfs rw 0 0\nhostfs /my\\040data hostfs ro 0 0\n";

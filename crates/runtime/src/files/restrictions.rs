@@ -10,7 +10,7 @@ use super::MountFailed;
 use super::device::Device;
 use super::host::{Mount, Source};
 use super::node::{Directory, File, FileNode, Result};
-use super::path::{Base, find, is_within};
+use super::path::{BaseDirectory, find, is_within};
 use super::permissions::Permissions;
 use super::tree::{Contents, Tree};
 use super::types::ErrorCode;
@@ -50,7 +50,7 @@ impl Restrictions<'_> {
 type Cover = fn(FileNode) -> Option<Arc<Mount>>;
 
 fn mount_over(root: &Directory, path: &str, cover: Cover) -> Result<()> {
-    let found = match find(&Base::root(root.clone()), path.trim_matches('/'), true) {
+    let found = match find(&BaseDirectory::root(root.clone()), path.trim_matches('/'), true) {
         Err(ErrorCode::NoEntry | ErrorCode::NotDirectory) => return Ok(()),
         found => found?,
     };
@@ -62,7 +62,7 @@ fn mount_over(root: &Directory, path: &str, cover: Cover) -> Result<()> {
 fn masked(node: FileNode) -> Option<Arc<Mount>> {
     match node {
         FileNode::Directory(_) => {
-            let top = Tree::plant(Contents::Memory, 0, None, Permissions::of_root(0o555));
+            let top = Tree::create_root(Contents::Memory, 0, None, Permissions::of_root(0o555));
             Some(Mount::new(Source::Tree { top, _image: None }, false, None))
         }
         FileNode::File(_) => Some(Mount::new(Source::Device(Device::Null), true, None)),

@@ -43,12 +43,12 @@ impl Host {
     }
 }
 
-fn mounted(at: &str, what: What, writable: bool) -> MountPoint {
+fn mounted(at: &str, what: MountSource, writable: bool) -> MountPoint {
     MountPoint { at: at.to_owned(), what, writable, group: None }
 }
 
 /// What a guest does, from the directory that it has.
-struct Guest(Base, Option<Root>);
+struct Guest(BaseDirectory, Option<Root>);
 
 impl Guest {
     fn of(root: &Root) -> Self {
@@ -58,21 +58,21 @@ impl Guest {
     fn at(&self, path: &str) -> Self {
         match find(&self.0, path, true).and_then(path::ResolvedPath::node) {
             Ok(FileNode::Directory(directory)) => {
-                Self(Base { directory, is_root: false, who: None }, self.1.clone())
+                Self(BaseDirectory { directory, is_root: false, who: None }, self.1.clone())
             }
             _ => panic!("no directory {path}"),
         }
     }
 
     fn place(&self, path: &str) -> node::Result<(Directory, String)> {
-        find(&self.0, path, false)?.place()
+        find(&self.0, path, false)?.into_writable_entry()
     }
 
     fn open(&self, path: &str, write: bool) -> node::Result<Open> {
         let found = find(&self.0, path, true)?;
         let file = match found.node {
             None if write => {
-                let (parent, name) = found.place()?;
+                let (parent, name) = found.into_writable_entry()?;
                 parent.create_file(&name, None)?
             }
             Some(FileNode::File(file)) => file,
@@ -198,9 +198,13 @@ fn an_image_is_shared_and_stays_as_it_is() {
     fs::write(image.join("etc/conf"), "image's").unwrap();
     symlink("etc/conf", image.join("conf")).unwrap();
     let guests = ["one", "two"].map(|name| {
-        let top =
-            Tree::plant(Contents::Disk(host.path(name)), 1000, Some(&image), Permissions::of_root(0o755));
-        Guest(Base::root(Directory::Tree(top, true)), None)
+        let top = Tree::create_root(
+            Contents::Disk(host.path(name)),
+            1000,
+            Some(&image),
+            Permissions::of_root(0o755),
+        );
+        Guest(BaseDirectory::root(Directory::Tree(top, true)), None)
     });
     let reading = guests[0].open("etc/conf", false).unwrap();
     assert_eq!(read(&reading), Ok("image's".to_owned()));
@@ -267,16 +271,16 @@ fn mounts_keep_to_themselves() {
     fs::write(config.join("key"), "value").unwrap();
     symlink(host.path("secret"), data.join("abs")).unwrap();
     symlink("../secret", data.join("up")).unwrap();
-    let what = What::Directory;
+    let what = MountSource::Directory;
     let guest = host.container(
         1000,
         false,
         vec![
-            mounted("/data/deep/key", What::File(config.join("key")), true),
+            mounted("/data/deep/key", MountSource::File(config.join("key")), true),
             mounted("/data", what(data.clone()), true),
             mounted("/config", what(config.clone()), false),
             mounted("/again", what(data.clone()), false),
-            mounted("/etc/text", What::Text("text".to_owned()), false),
+            mounted("/etc/text", MountSource::Text("text".to_owned()), false),
         ],
     );
     for path in ["data/abs", "data/up", "data/../secret"] {
@@ -309,7 +313,7 @@ fn two_mounts_are_two_file_systems() {
     for name in ["one", "two"] {
         fs::create_dir(host.path(name)).unwrap();
     }
-    let mount = |name: &str| mounted(&format!("/{name}"), What::Directory(host.path(name)), true);
+    let mount = |name: &str| mounted(&format!("/{name}"), MountSource::Directory(host.path(name)), true);
     let guest = host.container(1000, true, vec![mount("one"), mount("two")]);
     guest.write("one/a", "a").unwrap();
     for to in ["two/a", "tmp/a"] {
@@ -325,7 +329,7 @@ fn volumes_in_memory_are_the_pods() {
     let mount = |path: &str, writable| {
         vec![mounted(
             "/cache",
-            What::Memory(volumes.volume("cache", Some(5), None), path.to_owned()),
+            MountSource::Memory(volumes.volume("cache", Some(5), None), path.to_owned()),
             writable,
         )]
     };

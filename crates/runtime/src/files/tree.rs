@@ -64,7 +64,7 @@ pub(super) enum Contents {
 impl Tree {
     /// An empty tree, or one of an image's files; its top. Of an image's files only the modes are known: they belong
     /// to `owner`, as the top does.
-    pub(super) fn plant(
+    pub(super) fn create_root(
         contents: Contents,
         bytes_max: u64,
         image: Option<&Path>,
@@ -194,7 +194,7 @@ impl Directory {
     }
 
     /// Whether both are of one tree.
-    pub(super) fn is_beside(&self, other: &Self) -> bool {
+    pub(super) fn is_in_same_tree(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.tree, &other.tree)
     }
 

@@ -6,4 +6,4 @@ mod unfinished;
 
 pub(crate) use outgoing::OutgoingHttp;
 pub(crate) use trust::Trust;
-pub(crate) use unfinished::break_off;
+pub(crate) use unfinished::abort_bodies;

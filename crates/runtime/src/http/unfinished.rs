@@ -5,7 +5,7 @@ use wasmtime::component::ResourceTable;
 use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 
 /// Breaks off all bodies among a guest's handles. wasmtime takes a body for whole whose guest is gone.
-pub(crate) fn break_off(handles: &mut ResourceTable) {
+pub(crate) fn abort_bodies(handles: &mut ResourceTable) {
     for handle in handles.iter_mut() {
         if let Some(body) = handle.downcast_mut::<HostOutgoingBody>() {
             let (empty, _) = HostOutgoingBody::new(StreamContext::Response, None, 1, 1);

@@ -15,7 +15,7 @@ use crate::log::ContainerLog;
 use crate::record::ContainerRecord;
 use crate::spec::SpecError;
 use crate::stdio::Console;
-use crate::workload::{Parts, Sockets, Workload};
+use crate::workload::{InstanceTemplate, Sockets, Workload};
 
 /// How long a killed guest may take to be gone: a tick, and one bulk-memory instruction.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,7 +104,7 @@ impl Node {
             }
         };
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
-        let workload = Arc::new(Workload::new(Parts {
+        let workload = Arc::new(Workload::new(InstanceTemplate {
             host: Arc::clone(&self.host),
             images: self.images.clone(),
             image,

@@ -67,7 +67,7 @@ impl Node {
         sandbox: &Sandbox,
     ) -> Result<Arc<Program>, NodeError> {
         let making = self.host.program(&self.images, source.clone());
-        let (since, making) = sandbox.want(&source, making);
+        let (since, making) = sandbox.retain_compilation(&source, making);
         let Ok(made) = tokio::time::timeout_at(since + COMPILING_PATIENCE, making).await else {
             return Err(NodeError::Compiling(image.to_owned()));
         };

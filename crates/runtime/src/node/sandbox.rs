@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Container;
 use crate::account::Pool;
 use crate::files::Volumes;
-use crate::host::Making;
+use crate::host::SharedCompilation;
 use crate::program::Source;
 use crate::record::SandboxRecord;
 
@@ -32,7 +32,7 @@ pub(crate) struct Sandbox {
     /// Its containers, oldest first.
     pub(super) members: Mutex<Vec<Arc<Container>>>,
     /// Programs that it waits for, and since when.
-    wanted: Mutex<HashMap<Source, (Instant, Making)>>,
+    wanted: Mutex<HashMap<Source, (Instant, SharedCompilation)>>,
 }
 
 impl fmt::Debug for Sandbox {
@@ -59,7 +59,11 @@ impl Sandbox {
 
     /// Has a program made for as long as the sandbox is ready. Answers since when, and what to wait for: the
     /// first attempt, so that one which has failed while nobody waited is reported and not begun again.
-    pub(crate) fn want(&self, source: &Source, program: Making) -> (Instant, Making) {
+    pub(crate) fn retain_compilation(
+        &self,
+        source: &Source,
+        program: SharedCompilation,
+    ) -> (Instant, SharedCompilation) {
         let mut wanted = self.wanted.lock();
         let first = wanted.get(source).cloned().unwrap_or_else(|| (Instant::now(), program));
         if self.is_ready() {

@@ -15,7 +15,7 @@ use super::connect::Connecting;
 use super::directory::Listing;
 use super::sockets::{Connection, ListeningSocket};
 use super::{Result, View};
-use crate::files::{Base, Open, Opened, Standard};
+use crate::files::{BaseDirectory, FileDescription, Open, StandardStream};
 use crate::spawn::Child;
 use crate::stdio::{Sink, Stdin};
 
@@ -65,16 +65,16 @@ impl Descriptor {
     }
 
     /// A standard stream of the guest.
-    pub(super) fn standard(guest: &mut dyn View, stream: Standard) -> wasmtime::Result<Self> {
+    pub(super) fn standard(guest: &mut dyn View, stream: StandardStream) -> wasmtime::Result<Self> {
         let mut cli = guest.cli();
-        if stream == Standard::Input {
+        if stream == StandardStream::Input {
             let (stream, terminal) = (cli.get_stdin()?, cli.get_terminal_stdin()?);
             let is_terminal = terminal.map(|terminal| guest.table().delete(terminal)).transpose()?.is_some();
             let stream = guest.table().delete(stream)?;
             return Ok(Self::Input { stream, is_terminal, origin: None });
         }
         let (stream, terminal, origin) = match stream {
-            Standard::Error => (cli.get_stderr()?, cli.get_terminal_stderr()?, Origin::Stderr),
+            StandardStream::Error => (cli.get_stderr()?, cli.get_terminal_stderr()?, Origin::Stderr),
             _ => (cli.get_stdout()?, cli.get_terminal_stdout()?, Origin::Stdout),
         };
         let is_terminal = terminal.map(|terminal| guest.table().delete(terminal)).transpose()?.is_some();
@@ -84,7 +84,7 @@ impl Descriptor {
 
 /// A directory that is open.
 pub(super) struct Directory {
-    pub(super) base: Base,
+    pub(super) base: BaseDirectory,
     /// The path that it has for the guest, where it was open from the start.
     pub(super) preopened_as: Option<&'static str>,
     /// Its names, as far as they were read.
@@ -112,12 +112,12 @@ impl Descriptors {
     /// The standard streams, `sockets`, and the root directory.
     pub(super) fn new(guest: &mut dyn View, sockets: Vec<Bound>) -> wasmtime::Result<Self> {
         let mut all = Vec::with_capacity(4 + sockets.len());
-        for stream in [Standard::Input, Standard::Output, Standard::Error] {
+        for stream in [StandardStream::Input, StandardStream::Output, StandardStream::Error] {
             all.push(Descriptor::standard(guest, stream)?);
         }
         all.extend(sockets.into_iter().map(|bound| Descriptor::Listening(bound.into())));
         if let Some(root) = guest.root()
-            && let Some(turn) = root.turn()
+            && let Some(turn) = root.open_file_permit()
         {
             let base = root.base();
             let root = Directory { base, preopened_as: Some("/"), listing: None, _turn: turn };
@@ -161,15 +161,15 @@ impl Descriptors {
 
     pub(super) fn add_opened(
         &mut self,
-        opened: Opened,
+        opened: FileDescription,
         flags: u16,
         turn: OwnedSemaphorePermit,
     ) -> Result<u32> {
         self.add(match opened {
-            Opened::Directory(base) => {
+            FileDescription::Directory(base) => {
                 Descriptor::Directory(Directory { base, preopened_as: None, listing: None, _turn: turn })
             }
-            Opened::File { file: open, read, write } => {
+            FileDescription::File { file: open, read, write } => {
                 Descriptor::File(File { open, read, write, position: 0, flags, _turn: turn })
             }
         })
@@ -201,11 +201,11 @@ impl Descriptors {
     }
 
     /// A file or a directory, as something on a disk.
-    pub(super) fn opened(&self, fd: u32) -> Result<Opened> {
+    pub(super) fn opened(&self, fd: u32) -> Result<FileDescription> {
         match self.get(fd)? {
-            Descriptor::Directory(directory) => Ok(Opened::Directory(directory.base.clone())),
+            Descriptor::Directory(directory) => Ok(FileDescription::Directory(directory.base.clone())),
             Descriptor::File(file) => {
-                Ok(Opened::File { file: file.open.clone(), read: file.read, write: file.write })
+                Ok(FileDescription::File { file: file.open.clone(), read: file.read, write: file.write })
             }
             _ => Err(Errno::Badf.into()),
         }

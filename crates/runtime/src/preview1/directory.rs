@@ -8,7 +8,7 @@ use super::abi::{Errno, Filetype, dirent};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Result};
-use crate::files::{Base, Names, hash};
+use crate::files::{BaseDirectory, Names, hash};
 
 /// `preopentype` of a directory.
 const PREOPENED_DIRECTORY: u32 = 0;
@@ -56,7 +56,7 @@ struct Entry {
 }
 
 impl Listing {
-    fn new(base: &Base) -> crate::files::FileResult<Self> {
+    fn new(base: &BaseDirectory) -> crate::files::FileResult<Self> {
         let inode = hash(base.identity()?).0;
         let entry = |name: &str| Entry { name: name.to_owned(), kind: Filetype::Directory, inode };
         let fetched = [entry("."), entry("..")].into();
@@ -64,7 +64,7 @@ impl Listing {
     }
 
     /// Makes sure that the entry of this number is there, unless there are fewer.
-    fn reach(&mut self, base: &Base, number: u64) -> crate::files::FileResult<()> {
+    fn reach(&mut self, base: &BaseDirectory, number: u64) -> crate::files::FileResult<()> {
         while !self.is_whole && number >= self.first + self.fetched.len() as u64 {
             // What is before it has been read.
             self.first += self.fetched.len() as u64;
@@ -85,7 +85,7 @@ impl Listing {
     /// many. With the number of the entry that follows.
     fn read(
         &mut self,
-        base: &Base,
+        base: &BaseDirectory,
         mut number: u64,
         bytes_min: usize,
     ) -> crate::files::FileResult<(Vec<u8>, u64)> {

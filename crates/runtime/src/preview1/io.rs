@@ -11,7 +11,7 @@ use super::abi::{Errno, Fdstat, Filetype, Version, fdflags, filestat, rights};
 use super::descriptors::{Descriptor, File};
 use super::paths::new_times;
 use super::{Call, Failure, Result};
-use crate::files::{self, OpenDevice, Opened, hash};
+use crate::files::{self, FileDescription, OpenDevice, hash};
 
 /// Bytes that are read or written at a time, which the runtime holds for a call. Guests go on where it ends.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -388,6 +388,6 @@ pub(super) async fn fd_filestat_set_times(
     flags: u32,
 ) -> Result<()> {
     let times = new_times(accessed, modified, flags)?;
-    let opened: Opened = call.descriptors().opened(fd)?;
+    let opened: FileDescription = call.descriptors().opened(fd)?;
     blocking(move || opened.set_times(times)).await
 }

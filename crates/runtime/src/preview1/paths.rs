@@ -9,7 +9,7 @@ use super::abi::{Errno, fdflags, filestat, rights};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Failure, Result};
-use crate::files::{Base, NewTimes, Opened, PATH_BYTES_MAX, hash};
+use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, hash};
 
 /// `lookupflags`: a link at the end of a path is followed.
 const SYMLINK_FOLLOW: u32 = 1;
@@ -18,7 +18,7 @@ const SYMLINK_FOLLOW: u32 = 1;
 const HOW: [OpenFlags; 4] =
     [OpenFlags::CREATE, OpenFlags::DIRECTORY, OpenFlags::EXCLUSIVE, OpenFlags::TRUNCATE];
 
-fn base(call: &mut Call<'_>, fd: u32) -> Result<Base> {
+fn base(call: &mut Call<'_>, fd: u32) -> Result<BaseDirectory> {
     match call.descriptors().directory(fd) {
         Ok(directory) => Ok(directory.base.clone()),
         Err(_) => Err(Errno::Badf.into()),
@@ -26,7 +26,7 @@ fn base(call: &mut Call<'_>, fd: u32) -> Result<Base> {
 }
 
 /// A directory, and a path below it.
-fn place(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<(Base, String)> {
+fn place(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<(BaseDirectory, String)> {
     Ok((base(call, fd)?, call.memory.text(at, length, PATH_BYTES_MAX)?))
 }
 
@@ -132,9 +132,9 @@ pub(super) async fn path_open(
         access |= if is_asked { flag } else { DescriptorFlags::empty() };
     }
     let base = call.descriptors().directory(fd)?.base.clone();
-    let turn = call.guest.root().and_then(|root| root.turn()).ok_or(Errno::Nomem)?;
+    let turn = call.guest.root().and_then(|root| root.open_file_permit()).ok_or(Errno::Nomem)?;
     let found = blocking(move || base.open(&path, follow, how, access)).await?;
-    let standard = if let Opened::File { file, .. } = &found { file.standard() } else { None };
+    let standard = if let FileDescription::File { file, .. } = &found { file.standard() } else { None };
     let number = match standard {
         Some(stream) => {
             let descriptor = Descriptor::standard(call.guest, stream).map_err(Failure::Trap)?;

@@ -30,8 +30,9 @@ pub(super) async fn path_permissions_get(
     permissions: u32,
 ) -> Result<()> {
     let (path, follow) = (call.memory.text(path, length, PATH_BYTES_MAX)?, follows(lookup)?);
-    let work =
-        move |base: &crate::files::Base, path: &str, who: &Credentials| base.permissions(path, follow, who);
+    let work = move |base: &crate::files::BaseDirectory, path: &str, who: &Credentials| {
+        base.permissions(path, follow, who)
+    };
     let Permissions { mode, user, group } = with_path(call.guest.root(), path, work).await?;
     let bytes: Vec<u8> = [mode, user, group].into_iter().flat_map(u32::to_le_bytes).collect();
     call.memory.write(permissions, &bytes)

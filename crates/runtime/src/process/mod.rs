@@ -93,7 +93,7 @@ impl Processes {
         args: Vec<String>,
         signals: Signals,
         account: Arc<Account>,
-    ) -> Option<Entered> {
+    ) -> Option<ProcessGuard> {
         let mut table = self.0.lock();
         if table.by_id.len() > PROCESSES_MAX {
             return None;
@@ -105,7 +105,7 @@ impl Processes {
         // A container does not start four thousand million programs; if it does, numbers begin again.
         table.next = table.next.checked_add(1).unwrap_or(MAIN + 1);
         table.by_id.insert(process.id, Arc::clone(&process));
-        Some(Entered { process, processes: self.clone() })
+        Some(ProcessGuard { process, processes: self.clone() })
     }
 
     pub(crate) fn get(&self, id: u32) -> Option<Arc<Process>> {
@@ -120,12 +120,12 @@ impl Processes {
 
 /// A process in its container's table.
 #[derive(Debug)]
-pub(crate) struct Entered {
+pub(crate) struct ProcessGuard {
     pub(crate) process: Arc<Process>,
     processes: Processes,
 }
 
-impl Drop for Entered {
+impl Drop for ProcessGuard {
     fn drop(&mut self) {
         self.processes.0.lock().by_id.remove(&self.process.id);
     }
@@ -141,7 +141,7 @@ mod tests {
         let main = Process::new(MAIN, 0, vec!["sh".to_owned()], Signals::default(), Arc::clone(&account));
         let processes = Processes::new(main);
         let enter = || processes.enter(MAIN, Vec::new(), Signals::default(), Arc::clone(&account));
-        let mut entered: Vec<Entered> = (0..PROCESSES_MAX).filter_map(|_| enter()).collect();
+        let mut entered: Vec<ProcessGuard> = (0..PROCESSES_MAX).filter_map(|_| enter()).collect();
         assert_eq!((entered.len(), processes.list().len()), (PROCESSES_MAX, PROCESSES_MAX + 1));
         assert!(enter().is_none());
         let last = entered.pop().map(|last| last.process.id).unwrap();

@@ -27,7 +27,7 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// For a guest that listens: it ends by itself from now on.
-    pub(crate) fn heed(&self) -> CancellationToken {
+    pub(crate) fn handle_termination(&self) -> CancellationToken {
         self.is_heeded.store(true, Ordering::Release);
         self.terminate.clone()
     }

@@ -131,7 +131,7 @@ impl Cri {
         }
         let program = self.node.host.program(&self.node.images, source.clone());
         match sandbox.and_then(|config| self.node.sandbox_of(config)) {
-            Some(sandbox) => drop(sandbox.want(&source, program)),
+            Some(sandbox) => drop(sandbox.retain_compilation(&source, program)),
             // What is wrong with it is said when a container is created.
             None => drop(tokio::spawn(program)),
         }

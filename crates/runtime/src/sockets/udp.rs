@@ -123,7 +123,7 @@ impl HostUdpSocket for Sockets<'_> {
     ) -> SocketResult<()> {
         self.table.get(&network)?;
         let (address, net) = (SocketAddr::from(local_address), self.net);
-        net.settle().await;
+        net.wait_for_policies().await;
         let socket = self.table.get_mut(&retag::<_, Socket>(&this))?;
         if socket.is_binding {
             return Err(ErrorCode::ConcurrencyConflict.into());

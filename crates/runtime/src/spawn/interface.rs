@@ -9,7 +9,7 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, subscribe}
 use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::{Child, Environment, SpawnError, Spawner};
-use crate::files::{Open, Opened, Root};
+use crate::files::{FileDescription, Open, Root};
 use crate::process::{MAIN, Process};
 use crate::stdio::{PipeReader, PipeWriter, Sink, Stdin, Stdio, ends};
 
@@ -80,7 +80,7 @@ impl StreamFile {
         let Self { path, at } = self;
         let open = move || root.base().open(path.trim_start_matches('/'), true, OpenFlags::empty(), flags);
         match spawn_blocking(open).await {
-            Ok(Opened::File { file, .. }) if file.standard().is_none() => Ok((file, at)),
+            Ok(FileDescription::File { file, .. }) if file.standard().is_none() => Ok((file, at)),
             _ => Err(ErrorCode::NoFile),
         }
     }

@@ -96,7 +96,9 @@ impl Console {
     pub(crate) fn attach(&self) -> Result<Attached, &'static str> {
         let mut watchers = self.watchers.lock();
         let watchers = watchers.as_mut().ok_or("the container has ended")?;
-        watchers.retain(|one| one.sees.stdout.room().is_ok() || one.sees.stderr.room().is_ok());
+        watchers.retain(|one| {
+            one.sees.stdout.writable_bytes().is_ok() || one.sees.stderr.writable_bytes().is_ok()
+        });
         if watchers.len() >= ATTACHED_MAX {
             return Err("too many clients are attached to the container");
         }
@@ -113,13 +115,13 @@ impl Console {
         watchers.iter().flatten().for_each(|one| one.sees.pipe(source).push(bytes.clone()));
     }
 
-    /// As [`Pipe::room`] of the fullest pipe.
-    pub(super) fn room(&self, source: Source) -> usize {
+    /// As [`Pipe::writable_bytes`] of the fullest pipe.
+    pub(super) fn writable_bytes(&self, source: Source) -> usize {
         let watchers = self.watchers.lock();
         watchers
             .iter()
             .flatten()
-            .filter_map(|one| one.sees.pipe(source).room().ok())
+            .filter_map(|one| one.sees.pipe(source).writable_bytes().ok())
             .min()
             .unwrap_or(PIPE_BYTES)
     }
@@ -187,11 +189,14 @@ mod tests {
         let slow = console.attach().unwrap();
         let cx = Context::from_waker(Waker::noop());
         console.write(Source::Stdout, &vec![0; PIPE_BYTES].into());
-        assert!(console.room(Source::Stdout) == 0 && console.poll_writable(Source::Stdout, &cx).is_pending());
+        assert!(
+            console.writable_bytes(Source::Stdout) == 0
+                && console.poll_writable(Source::Stdout, &cx).is_pending()
+        );
         assert!(console.poll_writable(Source::Stderr, &cx).is_ready());
         console.watchers.lock().as_mut().unwrap()[0].full_since = Instant::now().checked_sub(STALL_MAX);
         assert!(console.poll_writable(Source::Stdout, &cx).is_ready());
-        assert!(console.room(Source::Stdout) == PIPE_BYTES && slow.stdout.take(1).is_none());
+        assert!(console.writable_bytes(Source::Stdout) == PIPE_BYTES && slow.stdout.take(1).is_none());
     }
 
     #[test]

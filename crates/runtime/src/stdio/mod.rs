@@ -23,7 +23,7 @@ use wasmtime_wasi::{WasiCtxBuilder, async_trait};
 
 pub(crate) use console::{Attached, Console};
 pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, ends};
-pub(crate) use terminal::{Terminal, shown};
+pub(crate) use terminal::{Terminal, process_output};
 
 use crate::files::Open;
 use crate::log::Source;
@@ -68,7 +68,7 @@ pub(crate) enum Sink {
 
 impl Stdio {
     /// Gives the streams to an instance.
-    pub(crate) fn give(&self, wasi: &mut WasiCtxBuilder) {
+    pub(crate) fn attach_to(&self, wasi: &mut WasiCtxBuilder) {
         let tty = self.tty;
         if !matches!(self.stdin, Stdin::Empty) {
             wasi.stdin(Input { stdin: self.stdin.clone(), tty });
@@ -78,7 +78,7 @@ impl Stdio {
     }
 
     /// Tells the user what the guest could not.
-    pub(crate) fn complain(&self, message: &str) {
+    pub(crate) fn log_error(&self, message: &str) {
         self.stderr.write(format!("coracle: {message}\n").into());
     }
 }
@@ -155,9 +155,9 @@ impl Sink {
 
     fn room(&self) -> Result<usize, Closed> {
         match self {
-            Self::Console(console, source) => Ok(console.room(*source)),
-            Self::Pipe(pipe) => pipe.room(),
-            Self::Shared(writer) => writer.pipe().room(),
+            Self::Console(console, source) => Ok(console.writable_bytes(*source)),
+            Self::Pipe(pipe) => pipe.writable_bytes(),
+            Self::Shared(writer) => writer.pipe().writable_bytes(),
             Self::File(_) | Self::Discarded => Ok(PIPE_BYTES),
         }
     }

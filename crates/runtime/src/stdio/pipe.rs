@@ -50,7 +50,7 @@ impl Pipe {
     ///
     /// # Errors
     /// [`Closed`].
-    pub(crate) fn room(&self) -> Result<usize, Closed> {
+    pub(crate) fn writable_bytes(&self) -> Result<usize, Closed> {
         let state = self.0.lock();
         if state.closed || state.finished { Err(Closed) } else { Ok(PIPE_BYTES.saturating_sub(state.bytes)) }
     }
@@ -82,7 +82,7 @@ impl Pipe {
     /// [`Closed`].
     pub(crate) async fn send(&self, bytes: Bytes) -> Result<(), Closed> {
         poll_fn(|cx| self.poll_writable(cx)).await;
-        self.room()?;
+        self.writable_bytes()?;
         self.push(bytes);
         Ok(())
     }
@@ -222,12 +222,12 @@ mod tests {
         let other = writer.clone();
         drop(writer);
         other.pipe().push("a".into());
-        assert_eq!(reader.pipe().room(), Ok(PIPE_BYTES - 1));
+        assert_eq!(reader.pipe().writable_bytes(), Ok(PIPE_BYTES - 1));
         drop(other);
         assert_eq!([reader.pipe().recv(9).await, reader.pipe().recv(9).await], [Some("a".into()), None]);
         let (reader, writer) = ends();
         drop((reader.clone(), reader));
-        assert_eq!(writer.pipe().room(), Err(Closed));
+        assert_eq!(writer.pipe().writable_bytes(), Err(Closed));
     }
 
     #[tokio::test]
@@ -244,7 +244,7 @@ mod tests {
     async fn a_full_pipe_makes_writers_wait_until_it_is_read_or_given_up() {
         let pipe = Pipe::default();
         pipe.push(vec![0; PIPE_BYTES].into());
-        assert_eq!(pipe.room(), Ok(0));
+        assert_eq!(pipe.writable_bytes(), Ok(0));
         let writer = tokio::spawn({
             let pipe = pipe.clone();
             async move { (pipe.send("a".into()).await, pipe.send(vec![0; PIPE_BYTES].into()).await) }

@@ -37,7 +37,7 @@ enum Escape {
 
 /// What a user's keys amount to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Typed {
+pub(crate) struct TerminalInput {
     /// For the program.
     pub(crate) input: Vec<u8>,
     /// For the user's screen.
@@ -50,15 +50,15 @@ pub(crate) struct Typed {
 
 impl Terminal {
     /// Takes keys.
-    pub(crate) fn typed(&mut self, keys: &[u8]) -> Typed {
-        let mut typed = Typed::default();
+    pub(crate) fn typed(&mut self, keys: &[u8]) -> TerminalInput {
+        let mut typed = TerminalInput::default();
         for key in keys {
             self.key(*key, &mut typed);
         }
         typed
     }
 
-    fn key(&mut self, key: u8, typed: &mut Typed) {
+    fn key(&mut self, key: u8, typed: &mut TerminalInput) {
         if self.escape != Escape::None || key == ESCAPE {
             // Arrows and the like, which no line is edited with here.
             self.escape = match self.escape {
@@ -103,7 +103,7 @@ impl Terminal {
     }
 
     /// False when there is nothing to erase.
-    fn erase_character(&mut self, typed: &mut Typed) -> bool {
+    fn erase_character(&mut self, typed: &mut TerminalInput) -> bool {
         // The further bytes of a character go with its first.
         while self.line.last().is_some_and(|byte| byte & 0xc0 == 0x80) {
             self.line.pop();
@@ -117,7 +117,7 @@ impl Terminal {
 }
 
 /// What a program writes, as a screen wants it.
-pub(crate) fn shown(output: &[u8]) -> Vec<u8> {
+pub(crate) fn process_output(output: &[u8]) -> Vec<u8> {
     let mut shown = Vec::with_capacity(output.len() + 16);
     for byte in output {
         if *byte == b'\n' {
@@ -166,6 +166,6 @@ mod tests {
 
     #[test]
     fn lines_return_the_carriage() {
-        assert_eq!(shown(b"a\nb\n"), b"a\r\nb\r\n");
+        assert_eq!(process_output(b"a\nb\n"), b"a\r\nb\r\n");
     }
 }

@@ -12,7 +12,7 @@ const PIECES_MAX: usize = 8;
 
 /// A piece of what a channel carries.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct ChannelChunk {
     pub(super) channel: u32,
     pub(super) bytes: Bytes,
     /// Nothing follows on this channel.
@@ -23,7 +23,7 @@ pub(super) struct Piece {
 #[derive(Debug, Clone)]
 pub(super) struct Output {
     channel: u32,
-    pieces: mpsc::Sender<Piece>,
+    pieces: mpsc::Sender<ChannelChunk>,
 }
 
 /// How long a client may take to hang up once everything was sent. Until then what it still sends is
@@ -31,12 +31,12 @@ pub(super) struct Output {
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(5);
 
 /// Where the pieces of a connection are queued: the sending end, and the one that frames them.
-pub(super) fn queue() -> (mpsc::Sender<Piece>, mpsc::Receiver<Piece>) {
+pub(super) fn queue() -> (mpsc::Sender<ChannelChunk>, mpsc::Receiver<ChannelChunk>) {
     mpsc::channel(PIECES_MAX)
 }
 
 impl Output {
-    pub(super) fn new(channel: u32, pieces: mpsc::Sender<Piece>) -> Self {
+    pub(super) fn new(channel: u32, pieces: mpsc::Sender<ChannelChunk>) -> Self {
         Self { channel, pieces }
     }
 
@@ -54,7 +54,7 @@ impl Output {
     }
 
     async fn queue(&self, bytes: Bytes, is_last: bool) -> Result<(), Closed> {
-        let piece = Piece { channel: self.channel, bytes, is_last };
+        let piece = ChannelChunk { channel: self.channel, bytes, is_last };
         self.pieces.send(piece).await.map_err(|_| Closed)
     }
 }

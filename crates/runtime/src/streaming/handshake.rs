@@ -51,7 +51,7 @@ pub(super) enum Framing {
 
 /// What was agreed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Agreed {
+pub(super) struct NegotiatedProtocol {
     pub(super) framing: Framing,
     /// Of the command protocol; port forwarding has none.
     pub(super) version: u8,
@@ -61,7 +61,7 @@ pub(super) struct Agreed {
 
 /// Why nothing can be agreed on.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub(super) enum Disagreement {
+pub(super) enum HandshakeError {
     #[error("the request must be upgraded to SPDY/3.1 or a WebSocket")]
     NotUpgraded,
     #[error("none of the stream protocols {0:?} is spoken here")]
@@ -73,19 +73,19 @@ pub(super) enum Disagreement {
 /// Agrees with a client.
 ///
 /// # Errors
-/// [`Disagreement`].
-pub(super) fn agree(purpose: Purpose, headers: &HeaderMap) -> Result<Agreed, Disagreement> {
+/// [`HandshakeError`].
+pub(super) fn negotiate(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, HandshakeError> {
     let upgrade = headers.get(UPGRADE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if upgrade.eq_ignore_ascii_case("websocket") {
         websocket(purpose, headers)
     } else if upgrade.eq_ignore_ascii_case("spdy/3.1") {
         spdy(purpose, headers)
     } else {
-        Err(Disagreement::NotUpgraded)
+        Err(HandshakeError::NotUpgraded)
     }
 }
 
-fn spdy(purpose: Purpose, headers: &HeaderMap) -> Result<Agreed, Disagreement> {
+fn spdy(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, HandshakeError> {
     let offered = names(headers, &STREAM_PROTOCOL);
     let known = |name: &str| offered.iter().any(|offer| offer == name);
     let chosen = match purpose {
@@ -94,18 +94,18 @@ fn spdy(purpose: Purpose, headers: &HeaderMap) -> Result<Agreed, Disagreement> {
         Purpose::Command => COMMAND_SPDY.into_iter().find(|(name, _)| known(name)),
         Purpose::PortForward => (offered.is_empty() || known(FORWARD_SPDY)).then_some((FORWARD_SPDY, 0)),
     };
-    let (name, version) = chosen.ok_or(Disagreement::Protocol(offered))?;
+    let (name, version) = chosen.ok_or(HandshakeError::Protocol(offered))?;
     let mut answer = upgraded(SPDY);
     if !name.is_empty() {
         answer.insert(STREAM_PROTOCOL, HeaderValue::from_static(name));
     }
-    Ok(Agreed { framing: Framing::Spdy, version, headers: answer })
+    Ok(NegotiatedProtocol { framing: Framing::Spdy, version, headers: answer })
 }
 
-fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<Agreed, Disagreement> {
-    let key = headers.get(SEC_WEBSOCKET_KEY).ok_or(Disagreement::WebSocket)?;
+fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, HandshakeError> {
+    let key = headers.get(SEC_WEBSOCKET_KEY).ok_or(HandshakeError::WebSocket)?;
     if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
-        return Err(Disagreement::WebSocket);
+        return Err(HandshakeError::WebSocket);
     }
     let offered = names(headers, &SEC_WEBSOCKET_PROTOCOL);
     let choice = |offer: &String| -> Option<(&'static str, u8, Framing)> {
@@ -122,14 +122,14 @@ fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<Agreed, Disagreeme
         // The client's order counts.
         false => offered.iter().find_map(choice),
     };
-    let (name, version, framing) = chosen.ok_or(Disagreement::Protocol(offered))?;
+    let (name, version, framing) = chosen.ok_or(HandshakeError::Protocol(offered))?;
     let mut answer = upgraded(WEBSOCKET);
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
-    answer.insert(SEC_WEBSOCKET_ACCEPT, accept.map_err(|_| Disagreement::WebSocket)?);
+    answer.insert(SEC_WEBSOCKET_ACCEPT, accept.map_err(|_| HandshakeError::WebSocket)?);
     if !name.is_empty() {
         answer.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     }
-    Ok(Agreed { framing, version, headers: answer })
+    Ok(NegotiatedProtocol { framing, version, headers: answer })
 }
 
 fn upgraded(to: HeaderValue) -> HeaderMap {
@@ -179,7 +179,7 @@ mod tests {
             (PortForward, "websocket", "v5.channel.k8s.io", None),
             (Command, "h2c", "v4.channel.k8s.io", None),
         ] {
-            let agreed = agree(purpose, &request(upgrade, protocols)).ok();
+            let agreed = negotiate(purpose, &request(upgrade, protocols)).ok();
             let agreed = agreed.map(|agreed| (agreed.framing, agreed.version));
             assert_eq!(agreed, expected, "{purpose:?} {upgrade} {protocols}");
         }
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_answer_proves_that_the_request_was_read() {
-        let agreed = agree(Purpose::Command, &request("websocket", "v4.channel.k8s.io")).unwrap();
+        let agreed = negotiate(Purpose::Command, &request("websocket", "v4.channel.k8s.io")).unwrap();
         // The example of RFC 6455.
         assert_eq!(agreed.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert_eq!(agreed.headers[SEC_WEBSOCKET_PROTOCOL], "v4.channel.k8s.io");

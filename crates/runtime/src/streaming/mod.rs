@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::exec::Command;
 use crate::workload::Workload;
-use handshake::{Agreed, Purpose, agree};
+use handshake::{NegotiatedProtocol, Purpose, negotiate};
 pub(crate) use remote_command::RequestedStreams;
 use remote_command::Target;
 
@@ -164,7 +164,10 @@ impl Streaming {
         }
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> (Response<String>, Option<(Session, Agreed)>) {
+    fn answer(
+        &self,
+        request: &Request<Incoming>,
+    ) -> (Response<String>, Option<(Session, NegotiatedProtocol)>) {
         let refuse = |code, why: String| {
             let mut response = Response::new(why);
             *response.status_mut() = code;
@@ -181,7 +184,7 @@ impl Streaming {
             Session::PortForward { .. } => Purpose::PortForward,
             _ => Purpose::Command,
         };
-        match agree(purpose, request.headers()) {
+        match negotiate(purpose, request.headers()) {
             Ok(agreed) => {
                 let mut response = Response::new(String::new());
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -193,7 +196,7 @@ impl Streaming {
     }
 }
 
-async fn serve<T>(io: T, session: Session, agreed: &Agreed)
+async fn serve<T>(io: T, session: Session, agreed: &NegotiatedProtocol)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

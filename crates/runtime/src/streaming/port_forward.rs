@@ -91,7 +91,7 @@ async fn over_websocket<T: AsyncRead + AsyncWrite + Unpin + Send>(
         });
         futures::future::join_all(all).await;
     };
-    until_both_end(session, websocket::carry(io, base64, inputs, queued)).await;
+    until_both_end(session, websocket::relay_channels(io, base64, inputs, queued)).await;
 }
 
 async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &Output) {

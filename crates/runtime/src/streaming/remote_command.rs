@@ -15,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{Output, queue};
-use super::handshake::{Agreed, Framing};
+use super::handshake::{Framing, NegotiatedProtocol};
 use super::{spdy, websocket};
 use crate::exec::Command;
 use crate::exit::Exit;
 use crate::process::Signals;
-use crate::stdio::{Attached, PIPE_BYTES, Pipe, Terminal, shown};
+use crate::stdio::{Attached, PIPE_BYTES, Pipe, Terminal, process_output};
 use crate::workload::Workload;
 
 /// How long a client may take to open its streams.
@@ -78,7 +78,7 @@ struct Client {
 /// Serves one client to its end, or the program's.
 pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     io: T,
-    agreed: &Agreed,
+    agreed: &NegotiatedProtocol,
     wanted: RequestedStreams,
     target: Target,
 ) {
@@ -116,7 +116,7 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         }
         join(client, version, wanted, target).await;
     };
-    until_both_end(session, websocket::carry(io, base64, inputs, queued)).await;
+    until_both_end(session, websocket::relay_channels(io, base64, inputs, queued)).await;
 }
 
 /// Runs a session and the connection that carries it. A client that hangs up ends the session; what
@@ -292,7 +292,7 @@ async fn type_in(client: &Client, program: Option<&Pipe>, tty: bool, signals: &S
 async fn show(program: &Pipe, client: Option<&Output>, tty: bool) {
     while let Some(bytes) = program.recv(PIPE_BYTES).await {
         let Some(client) = client else { continue };
-        let bytes = if tty { shown(&bytes).into() } else { bytes };
+        let bytes = if tty { process_output(&bytes).into() } else { bytes };
         if client.send(bytes).await.is_err() {
             program.close();
         }

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
-use super::channel::{LINGER_MAX, Piece};
+use super::channel::{ChannelChunk, LINGER_MAX};
 use crate::stdio::Pipe;
 
 /// Largest message that a client may send, in bytes, as other servers of this protocol have it.
@@ -36,11 +36,11 @@ async fn open<T: AsyncRead + AsyncWrite + Unpin>(io: T) -> WebSocketStream<T> {
 
 /// Carries channels until the client hangs up, or until every output was dropped and all was sent.
 /// Channels without an input here take nothing.
-pub(super) async fn carry<T: AsyncRead + AsyncWrite + Unpin>(
+pub(super) async fn relay_channels<T: AsyncRead + AsyncWrite + Unpin>(
     io: T,
     base64: bool,
     inputs: HashMap<u8, Pipe>,
-    pieces: mpsc::Receiver<Piece>,
+    pieces: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
     let (to, from) = open(io).await.split();
     let mut reading = pin!(read(from, base64, &inputs));
@@ -95,9 +95,9 @@ fn split(message: &Bytes, base64: bool) -> Option<(u8, Bytes)> {
 async fn write<T: AsyncRead + AsyncWrite + Unpin>(
     mut to: SplitSink<WebSocketStream<T>, Message>,
     base64: bool,
-    mut pieces: mpsc::Receiver<Piece>,
+    mut pieces: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
-    while let Some(Piece { channel, bytes, is_last }) = pieces.recv().await {
+    while let Some(ChannelChunk { channel, bytes, is_last }) = pieces.recv().await {
         // That a channel ends cannot be told to a client, and needs not: the connection does.
         if is_last && bytes.is_empty() {
             continue;
@@ -181,14 +181,14 @@ mod tests {
         let (stdin, (pieces, queued)) = (Pipe::default(), super::super::channel::queue());
         let carried = tokio::spawn({
             let inputs = HashMap::from([(0, stdin.clone())]);
-            async move { carry(far, false, inputs, queued).await }
+            async move { relay_channels(far, false, inputs, queued).await }
         });
         let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
         client.send(message(0, b"typed", false)).await.unwrap();
         client.send(message(9, b"nobody's", false)).await.unwrap();
         client.send(message(END, &[0], false)).await.unwrap();
         assert_eq!([stdin.recv(99).await, stdin.recv(99).await], [Some("typed".into()), None]);
-        pieces.send(Piece { channel: 1, bytes: "said".into(), is_last: true }).await.unwrap();
+        pieces.send(ChannelChunk { channel: 1, bytes: "said".into(), is_last: true }).await.unwrap();
         drop(pieces);
         assert_eq!(client.next().await.unwrap().unwrap(), message(1, b"said", false));
         assert!(matches!(client.next().await.unwrap().unwrap(), Message::Close(_)));

@@ -20,7 +20,7 @@ use wasmtime_wasi_http::p2::bindings::ProxyPre;
 use crate::account::Account;
 use crate::exit::{Exit, KILLED, TERMINATED};
 use crate::files::Root;
-use crate::guest::{Guest, Reach};
+use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
 use crate::http::Trust;
 use crate::log::Source;
@@ -29,7 +29,7 @@ use crate::program::{Command, Program};
 use crate::spawn::Spawner;
 use crate::spec::{Entry, GuestSpec};
 use crate::stdio::{Console, Sink, Stdin, Stdio};
-use server::{Served, Server};
+use server::{Server, ServerExit};
 
 /// Bytes that one call for random bytes may ask for; more traps.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
@@ -60,7 +60,7 @@ impl fmt::Debug for Workload {
 }
 
 /// What a container's instances are made from.
-pub(crate) struct Parts {
+pub(crate) struct InstanceTemplate {
     pub(crate) host: Arc<Host>,
     pub(crate) images: coracle_images::Store,
     pub(crate) image: Image,
@@ -93,9 +93,10 @@ pub(crate) struct Call<'a> {
 }
 
 impl Workload {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { host, images, image, program, spec, files, net, account, signals, console } = parts;
-        if let Err(error) = files.show_limits(&account) {
+    pub(crate) fn new(parts: InstanceTemplate) -> Self {
+        let InstanceTemplate { host, images, image, program, spec, files, net, account, signals, console } =
+            parts;
+        if let Err(error) = files.mount_cgroup_files(&account) {
             tracing::debug!(%error, "the container does not see its limits");
         }
         let traffic = Arc::clone(account.traffic());
@@ -167,8 +168,8 @@ impl Workload {
     }
 
     /// Tells the user, in the container's log, what the guest could not.
-    pub(crate) fn complain(&self, message: &str) {
-        self.stdio().complain(message);
+    pub(crate) fn log_error(&self, message: &str) {
+        self.stdio().log_error(message);
     }
 
     fn stdio(&self) -> Stdio {
@@ -202,7 +203,7 @@ impl Workload {
             process: Arc::clone(&process),
             stdio: call.stdio.clone(),
         };
-        let reach = Reach {
+        let reach = Capabilities {
             files: Some(self.files.clone()),
             net: self.net.clone(),
             trust: self.trust.within(call.variables),
@@ -243,9 +244,9 @@ impl Workload {
                 let server = Server::new(Arc::clone(&self), component.clone());
                 let serving = server.run(listener, signals.terminate);
                 match signals.kill.run_until_cancelled(Box::pin(serving)).await {
-                    Some(Served::Drained) => Exit::signalled(TERMINATED),
-                    Some(Served::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),
-                    Some(Served::Detached) => Exit::detached(),
+                    Some(ServerExit::Drained) => Exit::signalled(TERMINATED),
+                    Some(ServerExit::OutOfMemory) => Exit::out_of_memory(self.account().memory_limit()),
+                    Some(ServerExit::Detached) => Exit::detached(),
                     None => Exit::signalled(KILLED),
                 }
             }
@@ -300,7 +301,7 @@ fn wasi(call: &Call<'_>) -> WasiCtx {
     if call.stdio.tty && !call.variables.iter().any(|(name, _)| name == "TERM") {
         wasi.env("TERM", "xterm");
     }
-    call.stdio.give(&mut wasi);
+    call.stdio.attach_to(&mut wasi);
     if let Some(dir) = call.working_dir {
         wasi.initial_cwd(dir);
     }

@@ -47,7 +47,7 @@ type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Error>;
 
 /// Why a server ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Served {
+pub(super) enum ServerExit {
     /// It was asked to stop, and every request got its answer.
     Drained,
     /// The container may have less memory than an instance begins with: no request can be answered.
@@ -99,17 +99,17 @@ impl Server {
 
     /// Serves until told to `stop`, and then until what was in flight has ended. Dropping
     /// the future ends everything at once.
-    pub(super) async fn run(self, mut listener: Listener, stop: CancellationToken) -> Served {
+    pub(super) async fn run(self, mut listener: Listener, stop: CancellationToken) -> ServerExit {
         let inner = &self.inner;
         let _kill = inner.kill.clone().drop_guard();
         let ended = loop {
             let accepted = tokio::select! {
-                () = stop.cancelled() => break Served::Drained,
-                () = inner.out_of_memory.cancelled() => break Served::OutOfMemory,
+                () = stop.cancelled() => break ServerExit::Drained,
+                () = inner.out_of_memory.cancelled() => break ServerExit::OutOfMemory,
                 accepted = accept(inner, &mut listener) => accepted,
             };
             let Some((stream, permit)) = accepted else {
-                break Served::Detached;
+                break ServerExit::Detached;
             };
             let (server, stop) = (self.clone(), stop.clone());
             let kill = inner.kill.clone();
@@ -119,13 +119,13 @@ impl Server {
             });
         };
         drop(listener);
-        if ended != Served::Drained {
+        if ended != ServerExit::Drained {
             inner.kill.cancel();
         }
         inner.tasks.close();
         tokio::select! {
             () = inner.tasks.wait() => ended,
-            () = inner.out_of_memory.cancelled() => Served::OutOfMemory,
+            () = inner.out_of_memory.cancelled() => ServerExit::OutOfMemory,
         }
     }
 
@@ -258,7 +258,7 @@ impl Inner {
         };
         let Err((failure, why)) = ended else { return Ok(()) };
         account.requests().count_failure();
-        self.workload.complain(&format!("request failed: {why}"));
+        self.workload.log_error(&format!("request failed: {why}"));
         Err(failure)
     }
 

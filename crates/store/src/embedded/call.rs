@@ -202,7 +202,7 @@ impl Embedded {
             self.check_open()?;
             let leader = self.metrics.borrow_watched().current_leader;
             let attempt = match leader {
-                Some(id) if id == self.settings.node_id => self.here(&call, deadline).await,
+                Some(id) if id == self.settings.node_id => self.call_as_leader(&call, deadline).await,
                 Some(id) => {
                     let (kind, payload) = encoded.get_or_insert_with(|| {
                         let (kind, payload) = call.encode();
@@ -223,7 +223,7 @@ impl Embedded {
     }
 
     /// Does a call by `deadline`, if this member leads.
-    pub(super) async fn here(&self, call: &Call, deadline: Instant) -> Result<Answer, Refusal> {
+    pub(super) async fn call_as_leader(&self, call: &Call, deadline: Instant) -> Result<Answer, Refusal> {
         // All but writes are boxed, so that those do not carry their size along.
         let asked: BoxFuture<'_, Result<Answer, Refusal>> = match call {
             Call::Propose(proposal) => {
@@ -254,7 +254,7 @@ impl Embedded {
         if level > LEVEL_MIN && level > self.command_level() {
             return Err(Error::NotCapable.into());
         }
-        if let Some(e) = self.trouble.error() {
+        if let Some(e) = self.disk_health.error() {
             return Err(e.into());
         }
         let kib = u32::try_from(proposal.bytes().div_ceil(1024)).unwrap_or(u32::MAX).max(1);
@@ -266,7 +266,7 @@ impl Embedded {
                 written = &mut write => return Ok(Answer::Reply(written?.data)),
                 () = self.rounds.next() => {}
             }
-            if let Some(e) = self.trouble.error() {
+            if let Some(e) = self.disk_health.error() {
                 return Err(Error::Io(format!("{e}; this write was under way and may yet be done")).into());
             }
             if Instant::now() >= deadline {

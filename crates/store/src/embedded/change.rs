@@ -126,7 +126,7 @@ impl Embedded {
                 return Err(Error::BadLeaderTransferee.into());
             }
             MembershipChange::MoveLeader(to) if *to == self.settings.node_id => {}
-            MembershipChange::MoveLeader(to) => self.hand_over(*to).await?,
+            MembershipChange::MoveLeader(to) => self.transfer_leadership(*to).await?,
             MembershipChange::Update { peer_address, .. } => {
                 if members.iter().any(|member| member.id != id && member.peer_address == *peer_address) {
                     return Err(Error::PeerUrlExists.into());
@@ -230,7 +230,7 @@ impl Embedded {
         if id == self.settings.node_id {
             // Whoever leads next takes this member out.
             let to = self.successor().ok_or(Error::NotEnoughStarted)?;
-            self.hand_over(to).await?;
+            self.transfer_leadership(to).await?;
             return Err(Refusal::Elsewhere);
         }
         self.reconfigure(Changes::RemoveVoters(BTreeSet::from([id])), false).await?;
@@ -267,7 +267,7 @@ impl Embedded {
     }
 
     /// Has `to` lead. Leases go over with the time that they have left.
-    pub(super) async fn hand_over(&self, to: u64) -> Result<(), Refusal> {
+    pub(super) async fn transfer_leadership(&self, to: u64) -> Result<(), Refusal> {
         for remaining in self.lessor.checkpoint(Duration::ZERO).chunks(CHECKPOINT_LEASES) {
             let command = Command::LeaseCheckpoint { remaining: remaining.to_vec() };
             self.raft.client_write(Proposal::new(command)).await?;

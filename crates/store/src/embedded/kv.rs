@@ -6,7 +6,7 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use super::{
     Embedded,
     call::{Answer, Call},
-    duties,
+    leader_tasks,
     read::unexpected,
 };
 use crate::{
@@ -56,9 +56,9 @@ impl Embedded {
         }
         let (watcher, stream) = Watcher::new(request, limits);
         if start > 0 && start <= meta.revision {
-            self.spawn(duties::catch_up(self.store.clone(), watcher, start));
+            self.spawn(leader_tasks::catch_up(self.store.clone(), watcher, start));
         } else if let Some(behind) = self.store.hub().join(watcher, start, meta.revision) {
-            self.spawn(duties::catch_up(self.store.clone(), behind, start));
+            self.spawn(leader_tasks::catch_up(self.store.clone(), behind, start));
         }
         Ok(stream)
     }

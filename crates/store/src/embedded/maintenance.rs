@@ -186,7 +186,7 @@ pub(crate) async fn auto_compact(
     loop {
         let now = clock.now();
         clock.sleep_until(now + compactor.interval()).await;
-        let Some(revision) = compactor.look(clock.now(), store.revision()) else { continue };
+        let Some(revision) = compactor.observe(clock.now(), store.revision()) else { continue };
         if !leads(&raft) || revision <= store.meta().compact_revision {
             continue;
         }

@@ -6,8 +6,8 @@
 mod call;
 mod change;
 mod config;
-mod duties;
 mod kv;
+mod leader_tasks;
 mod maintenance;
 mod members;
 mod open;
@@ -32,12 +32,12 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     clock::Clock,
     datadir::DataDir,
+    disk_health::DiskHealth,
     lessor::Lessor,
     mvcc::store::Store,
     peer::pool::Peers,
     raft::{TypeConfig, log::Log, runtime::Runtime},
     state_machine::RaftHandle,
-    trouble::Trouble,
 };
 
 /// Longest time that a request waits for consensus (etcd's default is the same). Beyond
@@ -76,7 +76,7 @@ pub struct Embedded {
     pub(crate) peers: Option<Peers>,
     /// Snapshots that may still begin.
     pub(crate) snapshots: Arc<Semaphore>,
-    trouble: Trouble,
+    disk_health: DiskHealth,
     progress: watch::Sender<Progress>,
     /// Writes under way at this member as the leader.
     proposals: TaskTracker,

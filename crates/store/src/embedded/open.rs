@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     DRAIN_TIMEOUT, ELECTION_TIMEOUT_DEFAULT, Embedded, EmbeddedConfig, HAND_OVER_TIMEOUT, HEARTBEAT_DEFAULT,
     LEAD_TIMEOUT, PURGE_TIMEOUT, PeerConfig, Settings, Storage, WRITES_KIB_MAX,
-    duties::{self, Duties},
+    leader_tasks::{self, LeaderTasks},
     maintenance::{self, SNAPSHOTS_MAX},
     members,
     read::ended,
@@ -32,6 +32,7 @@ use super::{
 use crate::{
     datadir::{DataDir, LOG_FILE, OpenError, STATE_FILE},
     db::{Source, blocking},
+    disk_health::DiskHealth,
     fault::Fault,
     lessor::Lessor,
     mvcc::{
@@ -45,7 +46,6 @@ use crate::{
         runtime,
     },
     state_machine::Machine,
-    trouble::Trouble,
 };
 
 /// Why a state without its log is not opened: it would vote and lead against what it had
@@ -80,17 +80,18 @@ impl Embedded {
             Storage::Dir(dir) | Storage::Unsynced(dir) => Some(dir.clone()),
             Storage::Memory | Storage::Backends { .. } => None,
         };
-        let trouble = Trouble::default();
+        let disk_health = DiskHealth::default();
         let lock = dir.as_deref().map(DataDir::open).transpose()?;
-        let (log, disk) = files(config.storage, config.cache_bytes, settings.inline, trouble.clone()).await?;
+        let (log, disk) =
+            files(config.storage, config.cache_bytes, settings.inline, disk_health.clone()).await?;
         let failed =
             |file: &str, fault: Fault| open_error(dir.as_deref().unwrap_or("".as_ref()).join(file), fault);
         let log = log.map_err(|e| failed(LOG_FILE, e))?;
         let disk = disk.map_err(|e| failed(STATE_FILE, e))?;
         let lessor = Arc::new(Lessor::new(config.clock.clone()));
         let flushing = Flushing { inline: settings.inline, ephemeral: settings.ephemeral };
-        let store =
-            Store::new(disk, lessor.clone(), flushing, trouble.clone()).map_err(|e| failed(STATE_FILE, e))?;
+        let store = Store::new(disk, lessor.clone(), flushing, disk_health.clone())
+            .map_err(|e| failed(STATE_FILE, e))?;
         let is_new = log.is_new();
         if is_new && store.meta().applied.is_some() {
             let path = dir.as_deref().unwrap_or("".as_ref()).join(LOG_FILE);
@@ -112,7 +113,7 @@ impl Embedded {
             settings,
             peers,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
-            trouble,
+            disk_health,
             progress: watch::Sender::default(),
             proposals: TaskTracker::new(),
             rounds: Arc::default(),
@@ -188,10 +189,10 @@ impl Embedded {
         let (raft, store) = (self.raft.clone(), self.store.clone());
         self.spawn(async move { store.hub().end_all(&ended(&raft).await, None) });
         self.spawn(self.rounds.clone().run());
-        self.spawn(duties::purge(self.raft.clone(), self.store.clone(), self.log.clone()));
-        self.spawn(Duties::new(&self.raft, &self.store, &self.lessor, &self.clock).run());
+        self.spawn(leader_tasks::purge(self.raft.clone(), self.store.clone(), self.log.clone()));
+        self.spawn(LeaderTasks::new(&self.raft, &self.store, &self.lessor, &self.clock).run());
         if self.settings.inline && !self.settings.ephemeral {
-            self.spawn(duties::flush(self.store.clone(), self.log.clone()));
+            self.spawn(leader_tasks::flush(self.store.clone(), self.log.clone()));
         }
     }
 
@@ -222,7 +223,7 @@ impl Embedded {
             peers.leave().await;
         }
         self.closing.cancel();
-        self.trouble.give_up();
+        self.disk_health.give_up();
         self.tasks.close();
         self.tasks.wait().await;
         if let Some(peers) = &self.peers {
@@ -247,7 +248,7 @@ impl Embedded {
         let leads = self.leader() == Some(self.settings.node_id);
         if let Some(to) = self.successor().filter(|_| leads) {
             // The others may stop as well, and decide nothing any more.
-            match timeout(HAND_OVER_TIMEOUT, self.hand_over(to)).await {
+            match timeout(HAND_OVER_TIMEOUT, self.transfer_leadership(to)).await {
                 Ok(Ok(())) => {}
                 failed => tracing::warn!(to, ?failed, "leadership was not handed over"),
             }
@@ -305,7 +306,7 @@ impl Drop for Embedded {
     /// The files are closed in the background, as soon as consensus has ended.
     fn drop(&mut self) {
         self.closing.cancel();
-        self.trouble.give_up();
+        self.disk_health.give_up();
         if let Some(peers) = &self.peers {
             peers.close();
         }
@@ -341,7 +342,7 @@ async fn files(
     storage: Storage,
     cache_bytes: usize,
     inline: bool,
-    trouble: Trouble,
+    disk_health: DiskHealth,
 ) -> Result<Files, OpenError> {
     let (log, state) = match storage {
         Storage::Dir(dir) => (Source::File(dir.join(LOG_FILE)), Source::File(dir.join(STATE_FILE))),
@@ -351,7 +352,7 @@ async fn files(
         Storage::Memory => (Source::memory(), Source::memory()),
         Storage::Backends { log, state } => (Source::Backend(log), Source::Backend(state)),
     };
-    let log = blocking(inline, move || Log::open(log, inline, trouble));
+    let log = blocking(inline, move || Log::open(log, inline, disk_health));
     let state = blocking(inline, move || Disk::open(state, cache_bytes));
     tokio::try_join!(log, state).map_err(|e| OpenError::Raft(e.to_string()))
 }
@@ -373,7 +374,7 @@ fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
         // A leader that comes back begins a new term: its first entry commits what was in
         // the log, of which the saved commit index knows only a part.
         enable_leader_restore: Some(false),
-        // The state file decides when the log may be purged (see `duties::purge`).
+        // The state file decides when the log may be purged (see `leader_tasks::purge`).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if peers.is_some() { LOG_ENTRIES_KEPT } else { 0 },
         // Bytes are bounded by the log, see `raft::log`.

@@ -87,7 +87,7 @@ impl Embedded {
             return Err(Refusal::Elsewhere);
         }
         let mut out = Vec::new();
-        self.here(&call, Instant::now() + super::REQUEST_TIMEOUT).await?.encode(&mut out);
+        self.call_as_leader(&call, Instant::now() + super::REQUEST_TIMEOUT).await?.encode(&mut out);
         Ok(out)
     }
 

@@ -34,7 +34,7 @@ use tonic::{Response, Status};
 
 pub use self::config::{ExternalConfig, ExternalError};
 use self::{
-    pool::{Pool, Repeat, with_leader},
+    pool::{Pool, RetryPolicy, with_leader},
     shared::{Shared, kv_client, lease_client, member_status},
 };
 use crate::{
@@ -133,7 +133,8 @@ impl Kv for External {
         Box::pin(async move {
             self.check_open()?;
             check::txn(&request)?;
-            let repeat = if check::is_read_only(&request) { Repeat::Always } else { Repeat::IfNotDone };
+            let repeat =
+                if check::is_read_only(&request) { RetryPolicy::Always } else { RetryPolicy::IfNotDone };
             let wire = convert::txn_to_pb(&request);
             let answer = self.shared.pool.call(repeat, |channel| {
                 let request = with_leader(wire.clone());
@@ -177,7 +178,7 @@ impl Kv for External {
             if ttl_s > LEASE_TTL_S_MAX {
                 return Err(Error::LeaseTtlTooLarge);
             }
-            let answer = self.shared.pool.call(Repeat::IfNotDone, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
                 let request = with_leader(pb::LeaseGrantRequest { ttl: ttl_s.max(1), id });
                 lease_client(channel).lease_grant(request).await
             });
@@ -189,7 +190,7 @@ impl Kv for External {
     fn lease_revoke(&self, id: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::IfNotDone, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
                 lease_client(channel).lease_revoke(with_leader(pb::LeaseRevokeRequest { id })).await
             });
             answer.await.map(drop)
@@ -199,7 +200,7 @@ impl Kv for External {
     fn lease_keep_alive(&self, id: i64) -> BoxFuture<'_, Result<Lease, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::Always, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
                 let stream = lease_client(channel).lease_keep_alive(with_leader(once)).await?;
                 let first = stream.into_inner().message().await?;
@@ -213,7 +214,7 @@ impl Kv for External {
     fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::Always, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 let request = with_leader(pb::LeaseTimeToLiveRequest { id, keys });
                 lease_client(channel).lease_time_to_live(request).await
             });
@@ -224,7 +225,7 @@ impl Kv for External {
     fn lease_list(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::Always, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 lease_client(channel).lease_leases(with_leader(pb::LeaseLeasesRequest {})).await
             });
             let mut ids: Vec<i64> = answer.await?.leases.into_iter().map(|lease| lease.id).collect();
@@ -236,7 +237,7 @@ impl Kv for External {
     fn compact(&self, revision: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::IfNotDone, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
                 let request = with_leader(pb::CompactionRequest { revision, physical: false });
                 kv_client(channel).compact(request).await
             });
@@ -253,7 +254,7 @@ impl Kv for External {
     fn status(&self) -> BoxFuture<'_, Result<StoreStatus, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(Repeat::Always, |channel| async move {
+            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 member_status(channel).await.map(Response::new)
             });
             let status = answer.await?;

@@ -24,7 +24,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Which requests may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Repeat {
+pub(super) enum RetryPolicy {
     /// Those that change nothing, or the same twice as once.
     Always,
     /// All others: only when nothing came of it.
@@ -87,7 +87,7 @@ impl Pool {
     }
 
     /// Makes a request, of the next member too if the one in use fails and `repeat` allows it.
-    pub(super) async fn call<T, F>(&self, repeat: Repeat, ask: impl Fn(Channel) -> F) -> Result<T, Error>
+    pub(super) async fn call<T, F>(&self, repeat: RetryPolicy, ask: impl Fn(Channel) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -95,7 +95,7 @@ impl Pool {
         let mut backoff = Backoff::default();
         for attempt in 1.. {
             let (index, member) = self.current();
-            let alone = self.members.len() == 1 || repeat == Repeat::IfNotDone;
+            let alone = self.members.len() == 1 || repeat == RetryPolicy::IfNotDone;
             let until = if alone { deadline } else { deadline.min(Instant::now() + ATTEMPT_TIMEOUT) };
             let failure = match timeout_at(until, ask(member.channel.clone())).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -104,7 +104,7 @@ impl Pool {
             };
             let error = match failure {
                 Failure::Refused(error) => return Err(error),
-                Failure::Unknown(error) if repeat == Repeat::IfNotDone => {
+                Failure::Unknown(error) if repeat == RetryPolicy::IfNotDone => {
                     self.leave(index);
                     return Err(error);
                 }
@@ -180,7 +180,7 @@ mod tests {
     /// outcome and which members were asked.
     async fn outcome(
         pool: &Pool,
-        repeat: Repeat,
+        repeat: RetryPolicy,
         answers: &[Result<(), (Code, &str)>],
     ) -> (Result<(), Error>, Vec<usize>) {
         let asked = RefCell::new(Vec::new());
@@ -200,11 +200,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_what_is_safe_is_repeated() {
         let cases = [
-            (Repeat::Always, vec![Err(LOST), Ok(())], Ok(()), vec![0, 1]),
-            (Repeat::IfNotDone, vec![Err(LOST), Ok(())], Err(Error::LeaderChanged), vec![0]),
-            (Repeat::IfNotDone, vec![Err(NO_LEADER), Err(NO_LEADER), Ok(())], Ok(()), vec![0, 1, 2]),
+            (RetryPolicy::Always, vec![Err(LOST), Ok(())], Ok(()), vec![0, 1]),
+            (RetryPolicy::IfNotDone, vec![Err(LOST), Ok(())], Err(Error::LeaderChanged), vec![0]),
+            (RetryPolicy::IfNotDone, vec![Err(NO_LEADER), Err(NO_LEADER), Ok(())], Ok(()), vec![0, 1, 2]),
             (
-                Repeat::Always,
+                RetryPolicy::Always,
                 vec![Err((Code::NotFound, "etcdserver: requested lease not found"))],
                 Err(Error::LeaseNotFound),
                 vec![0],
@@ -218,7 +218,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn patience_ends() {
         let began = Instant::now();
-        let (result, asked) = outcome(&pool(2), Repeat::IfNotDone, &[Err(NO_LEADER)]).await;
+        let (result, asked) = outcome(&pool(2), RetryPolicy::IfNotDone, &[Err(NO_LEADER)]).await;
         assert_eq!(result, Err(Error::NoLeader));
         assert!(began.elapsed() <= Duration::from_secs(10) && asked.len() > 10, "{asked:?}");
         assert_eq!((asked[0], asked[1], asked[2]), (0, 1, 0), "in turn");
@@ -227,7 +227,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_member_is_left() {
         let pool = pool(2);
-        let read = pool.call(Repeat::Always, |_| {
+        let read = pool.call(RetryPolicy::Always, |_| {
             let silent = pool.current().0 == 0;
             async move {
                 if silent {
@@ -238,7 +238,8 @@ mod tests {
         });
         assert_eq!(read.await, Ok(()));
         pool.choose(0);
-        let write = pool.call(Repeat::IfNotDone, |_| std::future::pending::<Result<Response<()>, Status>>());
+        let write =
+            pool.call(RetryPolicy::IfNotDone, |_| std::future::pending::<Result<Response<()>, Status>>());
         assert_eq!(write.await, Err(Error::Timeout));
         assert_eq!(pool.current().0, 1, "the next request asks another");
     }

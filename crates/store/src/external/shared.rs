@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, transport::Channel};
 use super::{
     ExternalError,
     failure::{self, Failure},
-    pool::{Pool, Repeat, with_leader},
+    pool::{Pool, RetryPolicy, with_leader},
     version::Version,
     wire,
 };
@@ -90,7 +90,7 @@ impl Shared {
 
     /// Asks a member who it is before it is trusted with a watch: it may have been down at
     /// the start, or replaced since.
-    pub(super) async fn meet(&self, member: usize) -> Result<(), Failure> {
+    pub(super) async fn verify_member(&self, member: usize) -> Result<(), Failure> {
         let member = &self.pool.members()[member];
         match member_status(member.channel.clone()).await {
             Ok(status) => self
@@ -121,7 +121,7 @@ impl Shared {
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let wire = convert::range_to_pb(request);
         let serializable = request.serializable;
-        let answer = self.pool.call(Repeat::Always, |channel| {
+        let answer = self.pool.call(RetryPolicy::Always, |channel| {
             let wire = wire.clone();
             let request = if serializable { Request::new(wire) } else { with_leader(wire) };
             async move { kv_client(channel).range(request).await }
@@ -138,7 +138,7 @@ impl Shared {
         match self.range(&read).await {
             Ok(_) | Err(Error::FutureRevision) => Ok(known),
             Err(Error::Compacted { .. }) => {
-                let found = self.pool.call(Repeat::Always, find_compaction).await?;
+                let found = self.pool.call(RetryPolicy::Always, find_compaction).await?;
                 self.compacted(found);
                 Ok(found)
             }

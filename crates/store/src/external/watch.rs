@@ -107,7 +107,7 @@ impl Watch {
     }
 
     async fn link_to(&mut self, member: usize, channel: Channel) -> Result<Link, Failure> {
-        self.shared.meet(member).await?;
+        self.shared.verify_member(member).await?;
         let from = self.assembler.resume();
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let lost = |_| Failure::Unknown(Error::LeaderChanged);

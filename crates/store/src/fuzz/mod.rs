@@ -17,6 +17,7 @@ use crate::{
     codec::Reader,
     command::{Command, Proposal},
     db::Source,
+    disk_health::DiskHealth,
     etcd::{convert, pb::etcdserverpb as pb},
     kv::{Error, Op, TxnRequest},
     lessor::Lessor,
@@ -28,7 +29,6 @@ use crate::{
         store::{Flushing, Store},
     },
     raft::{self, Entry, LogId, Payload, codec},
-    trouble::Trouble,
 };
 
 /// A request as a client may send it: the first byte says of which kind, the rest is the
@@ -79,7 +79,7 @@ fn run(commands: Vec<Command>) {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let disk = Disk::open(Source::memory(), 1 << 20);
     let flushing = Flushing { inline: true, ephemeral: true };
-    let Ok(store) = disk.and_then(|disk| Store::new(disk, lessor, flushing, Trouble::default())) else {
+    let Ok(store) = disk.and_then(|disk| Store::new(disk, lessor, flushing, DiskHealth::default())) else {
         return;
     };
     let put = |key: &'static str| {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     record::{ChangeId, Head, Record},
-    state::{Granted, Scan, State},
+    state::{GrantedLease, Scan, State},
 };
 use crate::{
     check,
@@ -20,7 +20,7 @@ use crate::{
         Compare, CompareResult, CompareTarget, DeleteRequest, Error, KeyRange, KeyValue, Lease, Op,
         OpResponse, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
     },
-    lessor::{LeaseEffect, Terms},
+    lessor::{LeaseEffect, LeaseTtl},
 };
 
 /// What a command did, for those who are not its caller.
@@ -87,8 +87,8 @@ fn grant(state: &mut State, index: u64, id: i64, ttl_s: i64, effects: &mut Effec
         return Err(Error::LeaseExists);
     }
     let id = if id == 0 { choose_lease_id(state, index) } else { id };
-    let terms = Terms { ttl_s, remaining_s: 0 };
-    state.leases.insert(id, Granted { terms, keys: Default::default() });
+    let terms = LeaseTtl { ttl_s, remaining_s: 0 };
+    state.leases.insert(id, GrantedLease { terms, keys: Default::default() });
     state.active.set_lease(id, Some(terms));
     effects.leases.push(LeaseEffect::Granted { id, ttl_s });
     Ok(Lease { id, ttl_s })

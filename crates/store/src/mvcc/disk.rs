@@ -26,11 +26,11 @@ use crate::{
     command::AlarmKind,
     datadir::STATE_FILE,
     db::{Db, Source},
+    disk_health::{DiskFile, DiskHealth},
     fault::Fault,
     kv::KeyRange,
-    lessor::Terms,
+    lessor::LeaseTtl,
     raft::{LogId, StoredMembership, codec as raft_codec},
-    trouble::{Of, Trouble},
 };
 
 /// Revision and position to record.
@@ -141,7 +141,7 @@ impl Meta {
     }
 }
 
-impl Terms {
+impl LeaseTtl {
     fn encode(self) -> Vec<u8> {
         let mut out = vec![LEASE_FORMAT];
         put_i64(&mut out, self.ttl_s);
@@ -190,8 +190,8 @@ impl Disk {
     }
 
     /// Lets writes wait for the disk from now on, instead of failing.
-    pub(crate) fn be_patient(&self, trouble: &Trouble) {
-        self.db.backend().be_patient(trouble.clone(), Of::State);
+    pub(crate) fn be_patient(&self, disk_health: &DiskHealth) {
+        self.db.backend().be_patient(disk_health.clone(), DiskFile::State);
     }
 
     /// A durable write. Quick repair makes the commit a little dearer and opening after a
@@ -466,11 +466,11 @@ impl View {
     }
 
     /// All leases with the keys attached to them.
-    pub(crate) fn leases(&self) -> Result<BTreeMap<i64, (Terms, Vec<Bytes>)>, Fault> {
+    pub(crate) fn leases(&self) -> Result<BTreeMap<i64, (LeaseTtl, Vec<Bytes>)>, Fault> {
         let mut leases = BTreeMap::new();
         for row in self.txn.open_table(LEASES)?.iter()? {
             let (id, terms) = row?;
-            leases.insert(id.value(), (Terms::decode(terms.value())?, Vec::new()));
+            leases.insert(id.value(), (LeaseTtl::decode(terms.value())?, Vec::new()));
         }
         for row in self.txn.open_table(LEASE_KEYS)?.iter()? {
             let row = row?.0;

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::record::{ChangeId, Record};
-use crate::{kv::KeyRange, lessor::Terms};
+use crate::{kv::KeyRange, lessor::LeaseTtl};
 
 /// A run of changes with what they leave behind.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(crate) struct Memtable {
     /// The newest change of each key.
     keys: BTreeMap<Bytes, Arc<Record>>,
     /// Leases that changed; `None` for those that ended.
-    leases: BTreeMap<i64, Option<Terms>>,
+    leases: BTreeMap<i64, Option<LeaseTtl>>,
     /// Attachments that changed; `false` for those that ended.
     lease_keys: BTreeMap<(i64, Bytes), bool>,
     bytes: usize,
@@ -44,7 +44,7 @@ impl Memtable {
         self.log.push(record);
     }
 
-    pub(crate) fn set_lease(&mut self, id: i64, terms: Option<Terms>) {
+    pub(crate) fn set_lease(&mut self, id: i64, terms: Option<LeaseTtl>) {
         self.leases.insert(id, terms);
     }
 
@@ -67,7 +67,7 @@ impl Memtable {
         self.keys.iter()
     }
 
-    pub(crate) fn leases(&self) -> impl Iterator<Item = (i64, Option<Terms>)> {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (i64, Option<LeaseTtl>)> {
         self.leases.iter().map(|(id, terms)| (*id, *terms))
     }
 

@@ -13,13 +13,13 @@ use crate::{
     clock::ManualClock,
     command::{Command, Proposal},
     db::Source,
+    disk_health::DiskHealth,
     kv::{
         DeleteRequest, Error, EventKind, KeyRange, KeyValue, Op, PutRequest, RangeRequest, TxnRequest,
         WatchMessage,
     },
     lessor::Lessor,
     raft::{Entry, LogId, Payload},
-    trouble::Trouble,
 };
 
 /// splitmix64: the same numbers for the same seed.
@@ -121,7 +121,7 @@ fn open(dir: &Path) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let file = Source::File(dir.join("state.redb"));
     let how = Flushing { inline: false, ephemeral: false };
-    Store::new(Disk::open(file, 1 << 20).unwrap(), lessor, how, Trouble::default()).unwrap()
+    Store::new(Disk::open(file, 1 << 20).unwrap(), lessor, how, DiskHealth::default()).unwrap()
 }
 
 impl Bench<'_> {

@@ -16,13 +16,13 @@ use super::{
 use crate::{
     fault::Fault,
     kv::{Error, KeyRange, KeyValue},
-    lessor::Terms,
+    lessor::LeaseTtl,
 };
 
 /// A lease with the keys attached to it.
 #[derive(Debug)]
-pub(crate) struct Granted {
-    pub(crate) terms: Terms,
+pub(crate) struct GrantedLease {
+    pub(crate) terms: LeaseTtl,
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct State {
     /// Up to where the state goes with that.
     pub(crate) frozen_meta: Option<Meta>,
     pub(crate) view: Arc<View>,
-    pub(crate) leases: BTreeMap<i64, Granted>,
+    pub(crate) leases: BTreeMap<i64, GrantedLease>,
     /// An entry was applied in part, since the file could not be read: nothing of this may be
     /// read or written any more. The log has it all.
     pub(crate) is_torn: bool,
@@ -51,7 +51,7 @@ pub(crate) struct ScannedKey {
 }
 
 /// What memory knows of a key as of a revision.
-enum Seen {
+enum OverlayEntry {
     /// This is its newest change by then.
     Record(Arc<Record>),
     /// Its newest change by then is in the file, here or before.
@@ -62,7 +62,7 @@ enum Seen {
 
 /// What a scan needs once the lock is released.
 pub(crate) struct Scan {
-    overlay: Vec<(Bytes, Seen)>,
+    overlay: Vec<(Bytes, OverlayEntry)>,
     view: Arc<View>,
     range: KeyRange,
     /// Revision to see.
@@ -75,7 +75,7 @@ impl State {
         let leases = view.leases()?;
         let leases = leases.into_iter().map(|(id, (terms, keys))| {
             let keys = keys.into_iter().collect();
-            (id, Granted { terms, keys })
+            (id, GrantedLease { terms, keys })
         });
         let leases = leases.collect();
         Ok(Self {
@@ -151,7 +151,7 @@ impl State {
                 }
             };
             if let Some((key, record)) = record {
-                overlay.push((key.clone(), self.seen(record, at)));
+                overlay.push((key.clone(), self.overlay_entry(record, at)));
             }
         }
         Scan { overlay, view: self.view.clone(), range: range.clone(), at }
@@ -164,18 +164,18 @@ impl State {
     }
 
     /// The change of a key that a read at `at` sees, from its newest change in memory.
-    fn seen(&self, newest: &Arc<Record>, at: i64) -> Seen {
+    fn overlay_entry(&self, newest: &Arc<Record>, at: i64) -> OverlayEntry {
         let mut record = newest;
         while record.head.place.revision > at {
             record = match record.prev {
-                None => return Seen::Absent,
+                None => return OverlayEntry::Absent,
                 Some(place) => match self.in_memory(place) {
                     Some(record) => record,
-                    None => return Seen::Before(place),
+                    None => return OverlayEntry::Before(place),
                 },
             };
         }
-        Seen::Record(record.clone())
+        OverlayEntry::Record(record.clone())
     }
 }
 
@@ -195,9 +195,9 @@ impl Scan {
                 row = next(&mut disk)?;
             }
             let record = match seen {
-                Seen::Record(record) => Some(record),
-                Seen::Before(place) => walk(&self.view, place, self.at)?,
-                Seen::Absent => None,
+                OverlayEntry::Record(record) => Some(record),
+                OverlayEntry::Before(place) => walk(&self.view, place, self.at)?,
+                OverlayEntry::Absent => None,
             };
             if let Some(record) = record.filter(|record| record.head.is_live()) {
                 each(ScannedKey { key, head: record.head, record: Some(record) })?;

@@ -28,11 +28,11 @@ use super::{
 use crate::{
     command::{AlarmKind, Reply},
     datadir::STATE_FILE,
+    disk_health::{DiskFile, DiskHealth},
     fault::Fault,
     kv::{Error, KeyRange, KeyValue, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchMessage},
     lessor::Lessor,
     raft::{Entry, LogId, Payload, StoredMembership, TypeConfig},
-    trouble::{Of, Trouble},
 };
 
 /// Changes in a memtable that make it go to the file. More would make that cheaper per
@@ -79,7 +79,7 @@ pub(crate) struct Store {
     how: Flushing,
     /// Which of the states that arrived began last.
     incoming: Arc<Mutex<u64>>,
-    trouble: Trouble,
+    disk_health: DiskHealth,
 }
 
 /// How memtables come to the file.
@@ -117,7 +117,7 @@ impl Store {
         disk: Disk,
         lessor: Arc<Lessor>,
         how: Flushing,
-        trouble: Trouble,
+        disk_health: DiskHealth,
     ) -> Result<Arc<Self>, Fault> {
         let state = State::new(disk.view()?)?;
         let store = Arc::new(Self {
@@ -134,10 +134,10 @@ impl Store {
             incoming: Arc::default(),
             defragmenting: AtomicBool::new(false),
             broken: AtomicBool::new(false),
-            trouble,
+            disk_health,
         });
         if !how.inline {
-            store.disk.be_patient(&store.trouble);
+            store.disk.be_patient(&store.disk_health);
             let this = store.clone();
             let thread = thread::Builder::new().name("store-flush".into()).spawn(move || this.flush_loop());
             store.flush.lock().thread = Some(thread.map_err(redb::StorageError::Io)?);
@@ -161,7 +161,7 @@ impl Store {
 
     /// Whether the file takes no writes for now.
     pub(crate) fn has_trouble(&self) -> bool {
-        self.trouble.is_noted(Of::State)
+        self.disk_health.has_error(DiskFile::State)
     }
 
     /// Whether [`Self::close`] was called.
@@ -267,7 +267,7 @@ impl Store {
     }
 
     /// Waits while there is no room for more changes.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let flushed = self.flushed.notified();
             {
@@ -400,8 +400,8 @@ impl Store {
         if self.how.inline {
             drop(flush);
             return match self.flush_all_if(urgent) {
-                // It is tried again until it succeeds; see `duties::flush`.
-                Err(_) if self.trouble.is_noted(Of::State) => Ok(()),
+                // It is tried again until it succeeds; see `leader_tasks::flush`.
+                Err(_) if self.disk_health.has_error(DiskFile::State) => Ok(()),
                 flushed => flushed,
             };
         }
@@ -490,12 +490,16 @@ impl Store {
     /// Writes a memtable. Writing it twice is as good as once.
     fn persist(&self, memtable: &Memtable, meta: &Meta) -> Result<Meta, Fault> {
         if self.how.inline {
-            return self.trouble.attempt(Of::State, || self.write(memtable, meta.clone()), || self.mend());
+            return self.disk_health.attempt(
+                DiskFile::State,
+                || self.write(memtable, meta.clone()),
+                || self.mend(),
+            );
         }
         for _ in 1..WRITE_ATTEMPTS {
             match self.write(memtable, meta.clone()) {
                 // The disk is waited for where it is written, so somebody failed to read it.
-                Err(fault) if fault.is_io() && !self.trouble.is_giving_up() => {
+                Err(fault) if fault.is_io() && !self.disk_health.is_giving_up() => {
                     tracing::error!(%fault, "{STATE_FILE} is opened again");
                     self.mend()?;
                 }

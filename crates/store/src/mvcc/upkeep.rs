@@ -22,18 +22,18 @@ use crate::{
     command::{Command, Proposal},
     datadir::STATE_FILE,
     db::Source,
+    disk_health::DiskHealth,
     fault::Fault,
     kv::{DeleteRequest, Error, KeyRange, Op, PutRequest, RangeRequest, TxnRequest},
     lessor::Lessor,
     raft::{Entry, LogId, Payload},
-    trouble::Trouble,
 };
 
 fn open(dir: Option<&Path>) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let source = dir.map_or_else(Source::memory, |dir| Source::File(dir.join(STATE_FILE)));
     let flushing = Flushing { inline: dir.is_none(), ephemeral: dir.is_none() };
-    Store::new(Disk::open(source, 1 << 20).unwrap(), lessor, flushing, Trouble::default()).unwrap()
+    Store::new(Disk::open(source, 1 << 20).unwrap(), lessor, flushing, DiskHealth::default()).unwrap()
 }
 
 fn entry(index: u64, command: Command) -> Entry {

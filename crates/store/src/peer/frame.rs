@@ -38,20 +38,20 @@ fn codec() -> LengthDelimitedCodec {
 }
 
 /// Both directions of a stream.
-pub(super) fn framed(stream: Box<dyn PeerStream>) -> (Reading, Writing) {
+pub(super) fn framed(stream: Box<dyn PeerStream>) -> (FrameReader, FrameWriter) {
     let (read, write) = tokio::io::split(stream);
-    let reading = Reading { frames: FramedRead::new(read, codec()), partial: None };
-    (reading, Writing { frames: FramedWrite::new(write, codec()) })
+    let reading = FrameReader { frames: FramedRead::new(read, codec()), partial: None };
+    (reading, FrameWriter { frames: FramedWrite::new(write, codec()) })
 }
 
 /// What comes in.
-pub(super) struct Reading {
+pub(super) struct FrameReader {
     frames: FramedRead<ReadHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
     /// The beginning of a message of several frames.
     partial: Option<(u8, u64, BytesMut)>,
 }
 
-impl Reading {
+impl FrameReader {
     /// The next message; `None` when the other end closed. May be cancelled.
     pub(super) async fn next(&mut self) -> io::Result<Option<Message>> {
         loop {
@@ -95,11 +95,11 @@ fn invalid(why: &'static str) -> io::Error {
 }
 
 /// What goes out.
-pub(super) struct Writing {
+pub(super) struct FrameWriter {
     frames: FramedWrite<WriteHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
 }
 
-impl Writing {
+impl FrameWriter {
     /// Puts a message into the buffer; writes when that is full.
     pub(super) async fn feed(&mut self, message: &Message) -> io::Result<()> {
         let mut rest = message.payload.clone();

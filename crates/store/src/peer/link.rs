@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     APPENDS_IN_FLIGHT_MAX, PING_AFTER, QUEUE_MESSAGES_MAX, REQUEST_BYTES_IN_FLIGHT_MAX, SILENCE_MAX,
-    frame::{Message, Reading, Writing},
+    frame::{FrameReader, FrameWriter, Message},
     wire,
 };
 
@@ -68,7 +68,11 @@ struct Waiting {
 
 impl Link {
     /// Begins to use a connection whose hellos were said.
-    pub(super) fn start(reading: Reading, writing: Writing, closing: &CancellationToken) -> Arc<Self> {
+    pub(super) fn start(
+        reading: FrameReader,
+        writing: FrameWriter,
+        closing: &CancellationToken,
+    ) -> Arc<Self> {
         let (out, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let closed = closing.child_token();
         let shared = Arc::new(Shared { next_id: AtomicU64::new(1), waiting: Mutex::default(), closed });
@@ -248,7 +252,7 @@ impl Shared {
     }
 }
 
-async fn write(mut writing: Writing, mut queue: mpsc::Receiver<Message>, closed: CancellationToken) {
+async fn write(mut writing: FrameWriter, mut queue: mpsc::Receiver<Message>, closed: CancellationToken) {
     let work = async {
         while let Some(message) = queue.recv().await {
             writing.feed(&message).await?;
@@ -269,7 +273,7 @@ async fn write(mut writing: Writing, mut queue: mpsc::Receiver<Message>, closed:
     closed.cancel();
 }
 
-async fn read(mut reading: Reading, out: mpsc::Sender<Message>, shared: Arc<Shared>) {
+async fn read(mut reading: FrameReader, out: mpsc::Sender<Message>, shared: Arc<Shared>) {
     let mut heard = Instant::now();
     let mut check = heard + SILENCE_MAX / 2;
     let unprocessed = loop {

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) use super::link::{AppendStream, CallError, Link};
 use super::{
     COMMAND_LEVEL, DIAL_TIMEOUT, GOODBYE_TIMEOUT, PeerNet, REDIAL_AFTER,
-    frame::{Message, Reading, Writing, framed},
+    frame::{FrameReader, FrameWriter, Message, framed},
     wire::{self, Hello, Lane},
 };
 
@@ -229,7 +229,7 @@ impl Peers {
     }
 
     /// Connects to a member and says hello.
-    pub(super) async fn dial(&self, member: u64, lane: Lane) -> io::Result<(Reading, Writing)> {
+    pub(super) async fn dial(&self, member: u64, lane: Lane) -> io::Result<(FrameReader, FrameWriter)> {
         let address = self.0.addresses.read().get(&member).cloned().unwrap_or_default();
         if address.is_empty() {
             return Err(io::Error::other("its address is not known"));
@@ -272,7 +272,11 @@ impl Peers {
 
     /// Answers a hello, if it comes from somebody with whom this member has to do. `outsider`
     /// says who is known to be none.
-    pub(super) fn greet(&self, hello: &Hello, outsider: impl Fn(u64) -> bool) -> Result<Message, Message> {
+    pub(super) fn answer_hello(
+        &self,
+        hello: &Hello,
+        outsider: impl Fn(u64) -> bool,
+    ) -> Result<Message, Message> {
         let refuse = |code: u8, why: String| {
             tracing::warn!(member = hello.from, why, "a member was refused");
             let payload: Vec<u8> = std::iter::once(code).chain(why.bytes()).collect();

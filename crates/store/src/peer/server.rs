@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     APPENDS_IN_FLIGHT_MAX, CONNECTIONS_MAX, DIAL_TIMEOUT, GOODBYE_TIMEOUT, IDLE_MAX, PeerStream,
     QUEUE_MESSAGES_MAX, REQUESTS_IN_FLIGHT_MAX,
-    frame::{Message, Reading, Writing, framed},
+    frame::{FrameReader, FrameWriter, Message, framed},
     pool::Peers,
     snapshot,
     wire::{self, Hello, Lane},
@@ -90,7 +90,7 @@ async fn connection(
     let Some(hello) = hello else { return Err(std::io::Error::other("no hello")) };
     let hello = Hello::decode(hello.payload).map_err(std::io::Error::other)?;
     let outsider = |from| node.upgrade().is_some_and(|node| node.is_outsider(from));
-    match peers.greet(&hello, outsider) {
+    match peers.answer_hello(&hello, outsider) {
         Ok(answer) => writing.send(&answer).await?,
         Err(refusal) => {
             writing.send(&refusal).await?;
@@ -130,7 +130,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn write(mut writing: Writing, mut queue: mpsc::Receiver<Message>, written: CancellationToken) {
+async fn write(mut writing: FrameWriter, mut queue: mpsc::Receiver<Message>, written: CancellationToken) {
     let work = async {
         while let Some(message) = queue.recv().await {
             writing.feed(&message).await?;
@@ -158,7 +158,7 @@ struct Conversation<N> {
 }
 
 impl<N: RaftNode> Conversation<N> {
-    async fn run(mut self, mut reading: Reading, leaving: CancellationToken) -> std::io::Result<()> {
+    async fn run(mut self, mut reading: FrameReader, leaving: CancellationToken) -> std::io::Result<()> {
         loop {
             let message = tokio::select! {
                 biased;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     IDLE_MAX,
-    frame::{Message, Reading, Writing},
+    frame::{FrameReader, FrameWriter, Message},
     pool::Peers,
     server::RaftNode,
     wire::{self, Lane},
@@ -100,8 +100,8 @@ pub(crate) async fn send(
 /// Receives a snapshot and installs it.
 pub(super) async fn receive(
     node: &Weak<impl RaftNode>,
-    mut reading: Reading,
-    mut writing: Writing,
+    mut reading: FrameReader,
+    mut writing: FrameWriter,
 ) -> io::Result<()> {
     let begin = expect(&mut reading).await?;
     if begin.kind != wire::SNAPSHOT_BEGIN {
@@ -117,11 +117,11 @@ pub(super) async fn receive(
     writing.send(&Message::new(wire::ANSWER, 0, answer)).await
 }
 
-async fn expect(reading: &mut Reading) -> io::Result<Message> {
+async fn expect(reading: &mut FrameReader) -> io::Result<Message> {
     timeout(IDLE_MAX, reading.next()).await??.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
-async fn fill(node: &impl RaftNode, reading: &mut Reading, head: Head) -> io::Result<Vote> {
+async fn fill(node: &impl RaftNode, reading: &mut FrameReader, head: Head) -> io::Result<Vote> {
     let store = node.store().clone();
     let inline = store.is_inline();
     let mut incoming = blocking(inline, move || store.receive()).await??;

@@ -29,7 +29,7 @@ use super::{
     wal::Wal,
     writer::{Job, Writer},
 };
-use crate::{datadir::LOG_FILE_FORMAT_1, db::Source, fault::Fault, trouble::Trouble};
+use crate::{datadir::LOG_FILE_FORMAT_1, db::Source, disk_health::DiskHealth, fault::Fault};
 
 /// Most bytes of durable entries that stay in memory.
 const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -137,14 +137,14 @@ fn next(id: Option<&LogId>) -> u64 {
 
 impl Log {
     /// Opens the log. It is written by a thread of its own, unless `inline`.
-    pub(crate) fn open(source: Source, inline: bool, trouble: Trouble) -> Result<Self, Fault> {
+    pub(crate) fn open(source: Source, inline: bool, disk_health: DiskHealth) -> Result<Self, Fault> {
         if let Source::File(path) | Source::Unsynced(path) = &source {
             legacy::import(&path.with_file_name(LOG_FILE_FORMAT_1), path)?;
         }
         let wal = Wal::open(source)?;
         let (state, file) = (load(&wal)?, wal.shared.clone());
         let durable = Arc::new(AtomicU64::new(next(state.last.as_ref())));
-        let writer = Writer::new(wal, inline, durable.clone(), trouble).map_err(wal::io_fault)?;
+        let writer = Writer::new(wal, inline, durable.clone(), disk_health).map_err(wal::io_fault)?;
         Ok(Self { shared: Arc::new(Shared { state: RwLock::new(state), durable, writer, file }) })
     }
 

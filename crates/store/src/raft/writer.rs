@@ -23,8 +23,8 @@ use tokio::sync::oneshot;
 use super::{Entry, LogId, TypeConfig, Vote, log::entry_bytes, wal::Wal};
 use crate::{
     datadir::LOG_FILE,
+    disk_health::{DiskFile, DiskHealth},
     fault::Fault,
-    trouble::{Of, Trouble},
 };
 
 /// About how many bytes one commit takes from the queue, so that what it needs is bounded.
@@ -76,19 +76,24 @@ pub(super) struct Committer {
     durable: Arc<AtomicU64>,
     failed: Option<String>,
     /// Where a full disk is told of.
-    trouble: Trouble,
+    disk_health: DiskHealth,
 }
 
 impl Writer {
-    pub(super) fn new(wal: Wal, inline: bool, durable: Arc<AtomicU64>, trouble: Trouble) -> io::Result<Self> {
-        let mut committer = Committer { wal, durable, failed: None, trouble };
+    pub(super) fn new(
+        wal: Wal,
+        inline: bool,
+        durable: Arc<AtomicU64>,
+        disk_health: DiskHealth,
+    ) -> io::Result<Self> {
+        let mut committer = Committer { wal, durable, failed: None, disk_health };
         if inline {
             return Ok(Self::Inline(Mutex::new(Some(Box::new(Inline {
                 committer,
                 waiting: VecDeque::new(),
             })))));
         }
-        committer.wal.backend().be_patient(committer.trouble.clone(), Of::Log);
+        committer.wal.backend().be_patient(committer.disk_health.clone(), DiskFile::Log);
         let shared = Arc::new(Shared { queue: Mutex::default(), wake: Condvar::new() });
         let queue = shared.clone();
         let thread = thread::Builder::new().name("store-log".into()).spawn(move || {
@@ -209,14 +214,14 @@ impl Inline {
         if self.waiting.is_empty() {
             return;
         }
-        let trouble = self.committer.trouble.clone();
+        let disk_health = self.committer.disk_health.clone();
         let (committer, waiting) = (&mut self.committer, &self.waiting);
         let done = match &committer.failed {
             Some(_) => Ok(()),
-            None => trouble.attempt(Of::Log, || committer.write(waiting, None), || Ok(())),
+            None => disk_health.attempt(DiskFile::Log, || committer.write(waiting, None), || Ok(())),
         };
         match done {
-            Err(_) if trouble.is_noted(Of::Log) => {}
+            Err(_) if disk_health.has_error(DiskFile::Log) => {}
             done => self.committer.finish(std::mem::take(&mut self.waiting), done),
         }
     }

@@ -69,7 +69,7 @@ impl Attachment {
     }
 
     /// The time since the last heartbeat.
-    pub(super) fn silence(&self) -> Duration {
+    pub(super) fn since_heartbeat(&self) -> Duration {
         self.heard_at.lock().elapsed()
     }
 
@@ -114,7 +114,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
     });
     let _closing = attachment.closed.clone().drop_guard();
     let silent = async {
-        while let Some(left) = HEARTBEAT_TIMEOUT.checked_sub(attachment.silence()) {
+        while let Some(left) = HEARTBEAT_TIMEOUT.checked_sub(attachment.since_heartbeat()) {
             tokio::time::sleep(left).await;
         }
     };

@@ -20,7 +20,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::connection::Attachment;
 use crate::agent::{Config, Listeners, Uplink};
-use crate::directory::Published;
+use crate::directory::PublishedDirectory;
 use crate::error::Error;
 use crate::stream::{BoxIo, Io};
 use crate::wire::Port;
@@ -56,7 +56,7 @@ struct Inner {
     peers: Mutex<HashMap<SocketAddr, Option<(Uplink, DropGuard)>>>,
     peer_tls: rustls::ClientConfig,
     ready: watch::Sender<bool>,
-    directory: watch::Sender<Published>,
+    directory: watch::Sender<PublishedDirectory>,
     relays: Arc<Semaphore>,
 }
 
@@ -195,7 +195,9 @@ impl Hub {
     pub fn kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();
         let heard = nodes.iter().filter_map(|((node, port), attached)| match attached {
-            Attached::Dialled(it) if *port == Port::Kubelet && it.silence() <= within => Some(node.clone()),
+            Attached::Dialled(it) if *port == Port::Kubelet && it.since_heartbeat() <= within => {
+                Some(node.clone())
+            }
             _ => None,
         });
         heard.collect()

@@ -4,9 +4,9 @@
 //! Compiled policies are kept by name until they change. The worst case of an expression is found
 //! before it runs, so none can hold up the server; see `coracle_machinery::cel`.
 
+mod cel_authorizer;
 mod mutating;
 mod params;
-mod rights;
 mod scope;
 mod validating;
 
@@ -89,7 +89,7 @@ fn gather(value: &Value, sources: &mut Vec<String>) {
 }
 
 /// A policy that concerns a write, by one of its bindings and with one of its parameters.
-pub(super) struct Case {
+pub(super) struct PolicyInvocation {
     pub(super) policy: Arc<Policy>,
     pub(super) binding: Value,
     /// The resource by which the rules took the write.
@@ -100,7 +100,7 @@ pub(super) struct Case {
     pub(super) params: Result<Value, ParamsError>,
 }
 
-impl Case {
+impl PolicyInvocation {
     /// What is stored, as the rules that took the write name it; null where there is nothing, or no way to
     /// that form.
     pub(super) fn before(&self, attributes: &Attributes<'_>) -> Value {
@@ -108,7 +108,7 @@ impl Case {
     }
 
     /// The object that a write makes, in the same form and with its managers; null for a deletion.
-    pub(super) fn made(&self, attributes: &Attributes<'_>, object: &Value) -> Value {
+    pub(super) fn new_object(&self, attributes: &Attributes<'_>, object: &Value) -> Value {
         if attributes.operation == Operation::Delete {
             return Value::Null;
         }
@@ -119,7 +119,7 @@ impl Case {
         self.shown(attributes, object)
     }
 
-    /// Schema and kind of [`Case::made`].
+    /// Schema and kind of [`PolicyInvocation::new_object`].
     ///
     /// # Errors
     /// 500 for connections, of which nothing can be changed.
@@ -131,7 +131,7 @@ impl Case {
         Ok((self.seen.schema.get()?, self.seen.resource.gvk()))
     }
 
-    /// The form that the server works on, of what somebody has made of [`Case::made`].
+    /// The form that the server works on, of what somebody has made of [`PolicyInvocation::new_object`].
     ///
     /// # Errors
     /// When there is no way to it.
@@ -154,7 +154,7 @@ impl Case {
     }
 
     fn shown(&self, attributes: &Attributes<'_>, mut object: Value) -> Value {
-        managed::unfold(&mut object);
+        managed::parse_fields_v1(&mut object);
         // The Scale of a custom object is the same in all of its versions.
         if attributes.row.is_custom() && attributes.spoken().is_some() {
             return object;
@@ -176,18 +176,18 @@ impl Policies {
     }
 
     /// Whether a write is judged at all: questions about tokens and rights are not.
-    pub(super) fn concern(attributes: &Attributes<'_>) -> bool {
+    pub(super) fn applies_to(attributes: &Attributes<'_>) -> bool {
         let resource = &attributes.row.resource;
         resource.is_stored() && (resource.group != GROUP || WEBHOOKS.contains(&&*resource.plural))
     }
 
     /// The policies that concern a write, in the order of their names.
-    async fn cases(
+    async fn invocations(
         &self,
         attributes: &Attributes<'_>,
         object: &Value,
         handles: &Handles,
-    ) -> Result<Vec<Case>, Status> {
+    ) -> Result<Vec<PolicyInvocation>, Status> {
         let stored = handles.lister.everything(GROUP, self.plural).await?;
         if stored.is_empty() {
             return Ok(Vec::new());
@@ -202,11 +202,11 @@ impl Policies {
         attributes: &Attributes<'_>,
         object: &Value,
         handles: &Handles,
-    ) -> Result<Vec<Case>, Status> {
+    ) -> Result<Vec<PolicyInvocation>, Status> {
         let bindings = handles.lister.everything(GROUP, self.bindings).await?;
         let bindings: Vec<Value> = bindings.iter().filter_map(|binding| binding.value()).collect();
         let namespace = namespace_of(attributes, handles).await?;
-        let mut cases = Vec::new();
+        let mut invocations = Vec::new();
         for policy in self.compiled.of(stored, Policy::new) {
             let Some(seen) =
                 matched(policy.spec.get("matchConstraints"), attributes, object, &namespace, handles)
@@ -221,7 +221,7 @@ impl Policies {
             for binding in bindings.iter().filter(own) {
                 let found = parameters(&policy.spec, binding, attributes, handles).await;
                 let found = found.map_or_else(|why| vec![Err(why)], |all| all.into_iter().map(Ok).collect());
-                cases.extend(found.into_iter().map(|params| Case {
+                invocations.extend(found.into_iter().map(|params| PolicyInvocation {
                     policy: policy.clone(),
                     binding: binding.clone(),
                     seen: seen.clone(),
@@ -230,7 +230,7 @@ impl Policies {
                 }));
             }
         }
-        Ok(cases)
+        Ok(invocations)
     }
 }
 

@@ -12,7 +12,7 @@ use coracle_machinery::patch;
 use serde_json::Value;
 
 use super::scope::{ExpressionError, Scope};
-use super::{Case, Policies, list};
+use super::{Policies, PolicyInvocation, list};
 use crate::admission::{Attributes, Handles, Operation, Plugin, fitted};
 
 /// The plugin.
@@ -27,7 +27,7 @@ impl Default for Mutating {
 #[async_trait]
 impl Plugin for Mutating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        Policies::concern(attributes) && attributes.operation != Operation::Delete
+        Policies::applies_to(attributes) && attributes.operation != Operation::Delete
     }
 
     async fn admit(
@@ -36,12 +36,12 @@ impl Plugin for Mutating {
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        let cases = self.0.cases(attributes, object, handles).await?;
+        let invocations = self.0.invocations(attributes, object, handles).await?;
         let mut faults = Vec::new();
-        for case in cases {
-            Box::pin(run(&case, attributes, object, handles, &mut faults)).await?;
-            if text(&case.policy.spec, "reinvocationPolicy") == "IfNeeded" {
-                attributes.notes.leave(case.id(), object);
+        for invocation in invocations {
+            Box::pin(run(&invocation, attributes, object, handles, &mut faults)).await?;
+            if text(&invocation.policy.spec, "reinvocationPolicy") == "IfNeeded" {
+                attributes.notes.leave(invocation.id(), object);
             }
         }
         refuse(attributes, faults)
@@ -53,11 +53,11 @@ impl Plugin for Mutating {
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        let cases = self.0.cases(attributes, object, handles).await?;
+        let invocations = self.0.invocations(attributes, object, handles).await?;
         let mut faults = Vec::new();
-        for case in cases {
-            if attributes.notes.is_overtaken(&case.id(), object) {
-                Box::pin(run(&case, attributes, object, handles, &mut faults)).await?;
+        for invocation in invocations {
+            if attributes.notes.is_overtaken(&invocation.id(), object) {
+                Box::pin(run(&invocation, attributes, object, handles, &mut faults)).await?;
             }
         }
         refuse(attributes, faults)
@@ -108,7 +108,7 @@ const CONFIGURATION: &str = "Forbidden";
 /// That for an expression that fails, or makes what cannot be used.
 const EXPRESSION: &str = "Invalid";
 
-impl Case {
+impl PolicyInvocation {
     /// The policy and its binding.
     fn id(&self) -> String {
         format!("policy {}/{}", self.policy.name, name(&self.binding))
@@ -120,25 +120,25 @@ impl Case {
 /// # Errors
 /// For what is no object of its kind any more, whatever the policy says of failures.
 async fn run(
-    case: &Case,
+    invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
     object: &mut Value,
     handles: &Handles,
     faults: &mut Vec<Fault>,
 ) -> Result<(), Status> {
-    let (policy, binding) = (&case.policy, name(&case.binding));
+    let (policy, binding) = (&invocation.policy, name(&invocation.binding));
     let mut fail = |reason, why: &dyn Display| {
         let message = format!("policy '{}' with binding '{binding}' denied request: {why}", policy.name);
         faults.extend(policy.is_strict().then_some(Fault { message, reason }));
     };
-    let params = match &case.params {
+    let params = match &invocation.params {
         Ok(params) => params,
         Err(why) => {
             fail(CONFIGURATION, &format_args!("failed to configure binding: {why}"));
             return Ok(());
         }
     };
-    match Scope::new(case, params, attributes, object, handles).meets_conditions().await {
+    match Scope::new(invocation, params, attributes, object, handles).meets_conditions().await {
         Ok(true) => {}
         Ok(false) => return Ok(()),
         Err(why) => {
@@ -148,7 +148,7 @@ async fn run(
     }
     for mutation in list(policy, "mutations") {
         // Each mutation sees what those before it have made.
-        let mut scope = Scope::new(case, params, attributes, object, handles);
+        let mut scope = Scope::new(invocation, params, attributes, object, handles);
         scope.define_variables().await;
         let is_patch = text(mutation, "patchType") == "JSONPatch";
         let way = mutation.get(if is_patch { "jsonPatch" } else { "applyConfiguration" });
@@ -156,10 +156,10 @@ async fn run(
         let wanted = scope.run(source).await.map_err(MutationError::from).and_then(|wanted| json_of(&wanted));
         let shown = scope.into_object();
         let made = wanted.and_then(|wanted| {
-            if is_patch { patched(shown, &wanted) } else { lay_over(case, attributes, shown, wanted) }
+            if is_patch { patched(shown, &wanted) } else { lay_over(invocation, attributes, shown, wanted) }
         });
         match made {
-            Ok(made) => attributes.notes.replace(object, settled(case, attributes, made)?),
+            Ok(made) => attributes.notes.replace(object, settled(invocation, attributes, made)?),
             Err(why) => fail(EXPRESSION, &why),
         }
     }
@@ -170,14 +170,18 @@ async fn run(
 ///
 /// # Errors
 /// For what is no object of its kind any more.
-fn settled(case: &Case, attributes: &Attributes<'_>, mut made: Value) -> Result<Value, Status> {
+fn settled(
+    invocation: &PolicyInvocation,
+    attributes: &Attributes<'_>,
+    mut made: Value,
+) -> Result<Value, Status> {
     let mut unknown = Vec::new();
-    if case.seen.is_converted() {
+    if invocation.seen.is_converted() {
         // On the way from another form it would get lost unnoticed.
-        let (schema, _) = case.form(attributes)?;
+        let (schema, _) = invocation.form(attributes)?;
         unknown = decode::patched(&mut made, schema).map_err(Status::internal)?;
     }
-    let (made, mut more) = fitted(attributes, case.to_internal(attributes, made)?)?;
+    let (made, mut more) = fitted(attributes, invocation.to_internal(attributes, made)?)?;
     unknown.append(&mut more);
     if !unknown.is_empty() && !attributes.row.is_custom() {
         return Err(Status::internal(format!("strict decoding error: {}", unknown.join(", "))));
@@ -199,12 +203,12 @@ fn json_of(value: &CelValue) -> Result<Value, MutationError> {
 /// Merges a statement into an object as server-side apply does, but for who owns what, and for what would be
 /// replaced whole.
 fn lay_over(
-    case: &Case,
+    invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
     mut object: Value,
     mut stated: Value,
 ) -> Result<Value, MutationError> {
-    let (schema, gvk) = case.form(attributes)?;
+    let (schema, gvk) = invocation.form(attributes)?;
     let fields = managed::atomics(&stated, schema);
     if !fields.is_empty() {
         return Err(MutationError::Atomic { fields });

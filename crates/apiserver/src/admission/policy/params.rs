@@ -62,7 +62,7 @@ pub(super) async fn parameters(
             let all = handles.lister.everything(group, plural).await?;
             let within = all.iter().filter(|object| namespace.is_empty() || object.namespace() == namespace);
             within
-                .filter(|object| selector.matches_with(|key| object.facts.label(key)))
+                .filter(|object| selector.matches_with(|key| object.attributes.label(key)))
                 .filter_map(|o| o.value())
                 .collect()
         }

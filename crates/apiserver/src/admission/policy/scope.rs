@@ -7,8 +7,8 @@ use coracle_api::meta::text;
 use coracle_machinery::cel::{Budget, CelValue, Program, Question, authorizer, dynamic};
 use serde_json::{Map, Value};
 
-use super::rights::Rights;
-use super::{Case, Policy, list};
+use super::cel_authorizer::CelAuthorizer;
+use super::{Policy, PolicyInvocation, list};
 use crate::admission::{Attributes, Handles, review};
 
 /// Most questions of one expression that the authorization webhook is asked, one after the other. No
@@ -40,32 +40,33 @@ pub(in crate::admission) struct Scope<'a> {
     sizes: Vec<(&'static str, Value)>,
     /// Why variables have no value; told when an expression misses them.
     failed: HashMap<String, Arc<ExpressionError>>,
-    rights: Arc<Rights>,
+    cel_authorizer: Arc<CelAuthorizer>,
     budget: Budget,
 }
 
 impl<'a> Scope<'a> {
     /// Everything but the variables that the policy defines itself.
     pub(in crate::admission) fn new(
-        case: &'a Case,
+        invocation: &'a PolicyInvocation,
         params: &Value,
         attributes: &Attributes<'_>,
         object: &Value,
         handles: &Handles,
     ) -> Self {
-        let rights = Arc::new(Rights::new(handles.authorizer.clone(), attributes.user.clone()));
+        let cel_authorizer =
+            Arc::new(CelAuthorizer::new(handles.authorizer.clone(), attributes.user.clone()));
         let mut scope = Self {
-            policy: &case.policy,
+            policy: &invocation.policy,
             values: Vec::new(),
             sizes: Vec::new(),
             failed: HashMap::new(),
-            rights: rights.clone(),
+            cel_authorizer: cel_authorizer.clone(),
             budget: Budget::default(),
         };
-        scope.set("object", case.made(attributes, object));
-        scope.set("oldObject", case.before(attributes));
-        scope.set("request", review::request(attributes, &case.seen));
-        scope.set("namespaceObject", case.namespace.clone());
+        scope.set("object", invocation.new_object(attributes, object));
+        scope.set("oldObject", invocation.before(attributes));
+        scope.set("request", review::request(attributes, &invocation.seen));
+        scope.set("namespaceObject", invocation.namespace.clone());
         scope.set("params", params.clone());
         let resource = &attributes.row.resource;
         let asked = Question {
@@ -76,8 +77,8 @@ impl<'a> Scope<'a> {
             name: attributes.name.to_owned(),
             ..Question::default()
         };
-        scope.values.push(("authorizer", authorizer(rights.clone(), Question::default())));
-        scope.values.push(("authorizer.requestResource", authorizer(rights, asked)));
+        scope.values.push(("authorizer", authorizer(cel_authorizer.clone(), Question::default())));
+        scope.values.push(("authorizer.requestResource", authorizer(cel_authorizer, asked)));
         scope
     }
 
@@ -156,11 +157,11 @@ impl<'a> Scope<'a> {
         let outcome = loop {
             let budget = self.budget.clone();
             let outcome = self.evaluate(program);
-            let Some(question) = self.rights.unanswered() else { break outcome };
+            let Some(question) = self.cel_authorizer.unanswered() else { break outcome };
             if asked == QUESTIONS_MAX {
                 break Err("operation cancelled: actual cost limit exceeded".to_owned());
             }
-            self.rights.ask(question).await;
+            self.cel_authorizer.query_webhook(question).await;
             asked += 1;
             // However often it runs, it costs the same.
             self.budget = budget;

@@ -7,7 +7,7 @@ use coracle_machinery::cel::CelValue;
 use serde_json::{Value, json};
 
 use super::scope::{ExpressionError, Scope};
-use super::{Case, Policies, list};
+use super::{Policies, PolicyInvocation, list};
 use crate::admission::{Attributes, Handles, Plugin, items};
 use crate::audit;
 
@@ -38,7 +38,7 @@ impl Denial {
 #[async_trait]
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        Policies::concern(attributes)
+        Policies::applies_to(attributes)
     }
 
     async fn validate(
@@ -47,42 +47,42 @@ impl Plugin for Validating {
         object: &Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        let cases = self.0.cases(attributes, object, handles).await?;
-        if cases.is_empty() {
+        let invocations = self.0.invocations(attributes, object, handles).await?;
+        if invocations.is_empty() {
             return Ok(());
         }
-        Box::pin(enforce(cases, attributes, object, handles)).await
+        Box::pin(enforce(invocations, attributes, object, handles)).await
     }
 }
 
 /// Does what the bindings say with everything that policies have against a write.
 async fn enforce(
-    cases: Vec<Case>,
+    invocations: Vec<PolicyInvocation>,
     attributes: &Attributes<'_>,
     object: &Value,
     handles: &Handles,
 ) -> Result<(), Status> {
     let (mut refusal, mut recorded) = (None, Vec::new());
-    for case in cases {
-        let spec = case.binding.get("spec").unwrap_or(&Value::Null);
+    for invocation in invocations {
+        let spec = invocation.binding.get("spec").unwrap_or(&Value::Null);
         let actions: Vec<&str> = items(spec, "validationActions").iter().filter_map(Value::as_str).collect();
         let by = format!(
             "ValidatingAdmissionPolicy '{}' with binding '{}'",
-            case.policy.name,
-            name(&case.binding)
+            invocation.policy.name,
+            name(&invocation.binding)
         );
-        let params = match &case.params {
+        let params = match &invocation.params {
             Ok(params) => params,
             // It is refused whatever the binding has done with what is found.
             Err(why) => {
                 let denial = Denial::of(format!("failed to configure binding: {why}"));
-                if case.policy.is_strict() {
+                if invocation.policy.is_strict() {
                     refusal.get_or_insert_with(|| refused(attributes, &by, &denial));
                 }
                 continue;
             }
         };
-        for denial in judge(&case, params, attributes, object, handles).await {
+        for denial in judge(&invocation, params, attributes, object, handles).await {
             if actions.contains(&"Warn") {
                 let warning = format!("Validation failed for {by}: {}", denial.message);
                 attributes.notes.warn(warning);
@@ -90,8 +90,8 @@ async fn enforce(
             if actions.contains(&"Audit") {
                 recorded.push(json!({
                     "message": denial.message,
-                    "policy": case.policy.name,
-                    "binding": name(&case.binding),
+                    "policy": invocation.policy.name,
+                    "binding": name(&invocation.binding),
                     "expressionIndex": denial.index.to_string(),
                     "validationActions": actions,
                 }));
@@ -112,14 +112,14 @@ const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// What a policy has against a write.
 async fn judge(
-    case: &Case,
+    invocation: &PolicyInvocation,
     params: &Value,
     attributes: &Attributes<'_>,
     object: &Value,
     handles: &Handles,
 ) -> Vec<Denial> {
-    let failed = |why: ExpressionError| case.policy.is_strict().then(|| Denial::of(why.to_string()));
-    let mut scope = Scope::new(case, params, attributes, object, handles);
+    let failed = |why: ExpressionError| invocation.policy.is_strict().then(|| Denial::of(why.to_string()));
+    let mut scope = Scope::new(invocation, params, attributes, object, handles);
     match scope.meets_conditions().await {
         Ok(true) => {}
         Ok(false) => return Vec::new(),
@@ -127,7 +127,7 @@ async fn judge(
     }
     scope.define_variables().await;
     let mut denials = Vec::new();
-    for (index, validation) in list(&case.policy, "validations").iter().enumerate() {
+    for (index, validation) in list(&invocation.policy, "validations").iter().enumerate() {
         match scope.run(text(validation, "expression")).await {
             Ok(CelValue::Bool(true)) => {}
             Ok(_) => denials.push(Denial {
@@ -138,10 +138,10 @@ async fn judge(
             Err(why) => denials.extend(failed(why)),
         }
     }
-    for annotation in list(&case.policy, "auditAnnotations") {
+    for annotation in list(&invocation.policy, "auditAnnotations") {
         match scope.run(text(annotation, "valueExpression")).await {
             Ok(CelValue::String(value)) if !value.is_empty() => {
-                let key = format!("{}/{}", case.policy.name, text(annotation, "key"));
+                let key = format!("{}/{}", invocation.policy.name, text(annotation, "key"));
                 audit::annotate(key, || value.to_string());
             }
             Ok(_) => {}

@@ -10,7 +10,7 @@ use coracle_api::status::{Details, Status};
 use serde_json::{Value, json};
 
 use super::{Hook, Way, is_review};
-use crate::admission::policy::Case;
+use crate::admission::policy::PolicyInvocation;
 use crate::admission::{Attributes, Handles, items, review};
 use crate::audit;
 
@@ -41,7 +41,7 @@ enum ComponentError {
 /// a patch for it.
 pub(super) async fn call(
     hook: &Hook,
-    case: &Case,
+    case: &PolicyInvocation,
     attributes: &Attributes<'_>,
     object: &Value,
     handles: &Handles,
@@ -52,7 +52,7 @@ pub(super) async fn call(
     let uid = uuid::Uuid::new_v4().to_string();
     let mut request = review::request(attributes, &case.seen);
     request["uid"] = json!(uid);
-    request["object"] = case.made(attributes, object);
+    request["object"] = case.new_object(attributes, object);
     request["oldObject"] = case.before(attributes);
     let mut body = json!({
         "kind": "AdmissionReview",
@@ -67,7 +67,7 @@ pub(super) async fn call(
     }
     let mut answer = match &hook.way {
         Way::Server(Ok((server, path))) => {
-            let answer = handles.outbound.ask(server, path, &body, limit).await;
+            let answer = handles.outbound.post_json(server, path, &body, limit).await;
             answer.map_err(|error| failed(&error))?
         }
         Way::Server(Err(error)) => return Err(failed(error)),

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::compiled::Compiled;
-use super::policy::{Case, GROUP, Policy, Scope, matched, namespace_of};
+use super::policy::{GROUP, Policy, PolicyInvocation, Scope, matched, namespace_of};
 use super::{Attributes, Operation, Plugin, fitted, items};
 use crate::admission::Handles;
 use crate::outbound::{self, AddressError, Server};
@@ -93,11 +93,11 @@ impl Hook {
         namespace: &Value,
         handles: &Handles,
         may_change: bool,
-    ) -> Result<Option<(Case, Value)>, Status> {
+    ) -> Result<Option<(PolicyInvocation, Value)>, Status> {
         let Some(seen) = matched(Some(&self.chosen), attributes, object, namespace, handles) else {
             return Ok(None);
         };
-        let case = Case {
+        let case = PolicyInvocation {
             policy: self.policy.clone(),
             binding: Value::Null,
             seen,
@@ -197,7 +197,7 @@ impl Mutating {
                         hook.policy.name
                     )));
                 }
-                let shown = case.made(attributes, object);
+                let shown = case.new_object(attributes, object);
                 let patched =
                     patch::json(&shown, &body).map_err(|status| Status::internal(status.message))?;
                 let (made, _) = fitted(attributes, case.to_internal(attributes, patched)?)?;

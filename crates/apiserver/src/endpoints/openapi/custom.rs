@@ -25,7 +25,7 @@ pub(super) fn v2(row: &Resource, definition: &Value, like: &Value) -> Value {
     if swagger::is_open(&schema) {
         schema = json!({ "type": "object" });
     } else {
-        swagger::loosen(&mut schema);
+        swagger::strip_unsupported(&mut schema);
         describe_common(&mut schema, like, false);
     }
     mark(&mut schema, row, definition);

@@ -70,7 +70,7 @@ fn is_nullable(schema: &Value) -> bool {
 
 /// Leaves out what a custom resource's schema says beyond Swagger 2.0, as kube-apiserver does. Where any member or null
 /// is right, the value has no type and no members: clients that check objects by this document would refuse them.
-pub(super) fn loosen(schema: &mut Value) {
+pub(super) fn strip_unsupported(schema: &mut Value) {
     let (is_nullable, is_open) = (is_nullable(schema), is_open(schema));
     let Value::Object(keywords) = schema else { return };
     for unknown in ["allOf", "anyOf", "oneOf", "not", "nullable"] {
@@ -89,10 +89,10 @@ pub(super) fn loosen(schema: &mut Value) {
     }
     require_no_nulls(keywords);
     for keyword in ["items", "additionalProperties"] {
-        keywords.get_mut(keyword).into_iter().for_each(loosen);
+        keywords.get_mut(keyword).into_iter().for_each(strip_unsupported);
     }
     if let Some(Value::Object(properties)) = keywords.get_mut("properties") {
-        properties.values_mut().for_each(loosen);
+        properties.values_mut().for_each(strip_unsupported);
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
             ),
         ];
         for (mut schema, want) in rows {
-            loosen(&mut schema);
+            strip_unsupported(&mut schema);
             assert_eq!(schema, want);
         }
     }

@@ -131,7 +131,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
     let bound = Some(BoundObject { name: name.to_owned(), uid });
     match kind {
         "Pod" => {
-            let account = object.facts.field("spec.serviceAccountName").unwrap_or_default();
+            let account = object.attributes.field("spec.serviceAccountName").unwrap_or_default();
             if account != claims.serviceaccount.name {
                 let why = format!(
                     "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
@@ -150,7 +150,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
 
 /// The node that a pod is on, told in the token for the benefit of its readers.
 async fn node_of(registry: &Registry, pod: &Object) -> Option<BoundObject> {
-    let name = pod.facts.field("spec.nodeName").filter(|name| !name.is_empty())?;
+    let name = pod.attributes.field("spec.nodeName").filter(|name| !name.is_empty())?;
     let node = registry.lister().lookup_newest("", "nodes", "", name).await.ok();
     let uid = node.map(|node| node.uid()).unwrap_or_default();
     Some(BoundObject { name: name.to_owned(), uid })

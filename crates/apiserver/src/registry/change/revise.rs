@@ -7,7 +7,7 @@ use coracle_machinery::{defaults, kinds, managed};
 use serde_json::Value;
 
 use super::{ExistingObject, ObjectPart, ObjectUpdate, UpdateAction, UpdateTarget};
-use crate::admission::{Attributes, Notes, Operation};
+use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::fields::{self, Managers};
 use crate::registry::rights::Write;
 use crate::registry::scale::{scale_of, set_scale};
@@ -47,7 +47,7 @@ impl Registry {
             // A Scale has none.
             managers: if old_scale.is_some() { &Value::Null } else { &managers },
             old: Some(old_scale.as_ref().unwrap_or(&old.0)),
-            notes: Notes::default(),
+            notes: AdmissionOutput::default(),
         };
         // Policies and webhooks see and change a Scale as one.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));

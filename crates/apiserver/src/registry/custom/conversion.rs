@@ -36,11 +36,11 @@ pub(super) fn between(
     if stored.api_version == api_version && webhook.is_none() {
         return None;
     }
-    let shown = (api_version, schema.clone());
+    let served = (api_version, schema.clone());
     let stored = (stored.api_version.clone(), own.clone());
     Some(match webhook {
-        Some(webhook) => Box::new(ByWebhook { webhook: webhook.clone(), shown, stored }),
-        None => Box::new(Renamed { kind: resource.kind.to_string(), shown, stored }),
+        Some(webhook) => Box::new(ByWebhook { webhook: webhook.clone(), served, stored }),
+        None => Box::new(Renamed { kind: resource.kind.to_string(), served, stored }),
     })
 }
 
@@ -112,7 +112,7 @@ impl Webhook {
             "apiVersion": format!("apiextensions.k8s.io/{}", self.review),
             "request": { "uid": uid, "desiredAPIVersion": desired, "objects": objects },
         });
-        let mut answer = self.outbound.ask(server, path, &review, LIMIT).await?;
+        let mut answer = self.outbound.post_json(server, path, &review, LIMIT).await?;
         let mut response = answer["response"].take();
         let told = meta::text(&response, "uid");
         if told != uid {
@@ -193,7 +193,7 @@ fn keep_metadata(converted: &mut Value, asked: &Value) -> Result<(), FieldError>
 struct ByWebhook {
     webhook: Webhook,
     /// What is shown.
-    shown: Form,
+    served: Form,
     /// What is stored.
     stored: Form,
 }
@@ -230,16 +230,16 @@ impl ByWebhook {
 }
 
 impl Conversion for ByWebhook {
-    fn show(&self, stored: Value) -> Result<Value, Status> {
-        self.convert_one(stored, &self.shown)
+    fn to_served(&self, stored: Value) -> Result<Value, Status> {
+        self.convert_one(stored, &self.served)
     }
 
-    fn store(&self, shown: Value) -> Result<Value, Status> {
-        self.convert_one(shown, &self.stored)
+    fn to_stored(&self, served: Value) -> Result<Value, Status> {
+        self.convert_one(served, &self.stored)
     }
 
-    fn show_all(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
-        self.convert(stored, &self.shown)
+    fn all_to_served(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
+        self.convert(stored, &self.served)
     }
 }
 
@@ -247,7 +247,7 @@ impl Conversion for ByWebhook {
 struct Renamed {
     kind: String,
     /// What is shown.
-    shown: Form,
+    served: Form,
     /// What is stored.
     stored: Form,
 }
@@ -261,12 +261,12 @@ impl Renamed {
 }
 
 impl Conversion for Renamed {
-    fn show(&self, stored: Value) -> Result<Value, Status> {
-        self.rename(stored, &self.shown)
+    fn to_served(&self, stored: Value) -> Result<Value, Status> {
+        self.rename(stored, &self.served)
     }
 
-    fn store(&self, shown: Value) -> Result<Value, Status> {
-        self.rename(shown, &self.stored)
+    fn to_stored(&self, served: Value) -> Result<Value, Status> {
+        self.rename(served, &self.stored)
     }
 }
 

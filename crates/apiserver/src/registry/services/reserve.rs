@@ -43,7 +43,7 @@ impl Allocators {
         dry_run: bool,
     ) -> Result<Reservation, Status> {
         let stored = old.unwrap_or(&Value::Null);
-        kinds::settle_families(new, stored)
+        kinds::init_ip_families(new, stored)
             .map_err(|errors| Status::invalid("", "Service", meta::name(new), errors))?;
         let reservation = Reservation {
             allocators: self.clone(),

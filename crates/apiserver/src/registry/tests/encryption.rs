@@ -153,10 +153,10 @@ async fn a_key_service_guards_the_keys() {
     // A plugin in trouble is told of, and what is known of it goes on working.
     *key_id.lock() = "";
     second.refresh_keys(later).await;
-    assert_eq!(second.0.encryption.trouble().unwrap(), "kms provider \"guard\": it is not well: no key");
+    assert_eq!(second.0.encryption.health_error().unwrap(), "kms provider \"guard\": it is not well: no key");
     server.abort();
     first.refresh_keys(later).await;
-    assert!(first.0.encryption.trouble().is_some());
+    assert!(first.0.encryption.health_error().is_some());
     let patch = json!({"data": {"k": "dw=="}});
     assert_eq!(send(&first, Method::PATCH, &format!("{uri}/s"), patch).await.unwrap()["data"]["k"], "dw==");
     shutdown.cancel();

@@ -25,7 +25,7 @@ const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 const QUEUE_LENGTH: u32 = 50;
 
 /// Levels and schemas.
-pub(super) fn wanted() -> Vec<RequiredObject> {
+pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let limited = LEVELS.into_iter().map(|(name, shares, lendable, queues, hand)| {
         let queuing = json!({ "queues": queues, "handSize": hand, "queueLengthLimit": QUEUE_LENGTH });
         let response = json!({ "type": "Queue", "queuing": queuing });

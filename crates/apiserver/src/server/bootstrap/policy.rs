@@ -29,7 +29,7 @@ const CONTROLLER: &str = "system:controller:";
 const AGENTS: &str = "system:bootstrappers:coracle:agents";
 
 /// Everything, ready to be written.
-pub(super) fn wanted() -> Vec<RequiredObject> {
+pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (name, label, text) in CLUSTER_ROLES {
         let value = cluster_role(name, *label, &rules(text));
@@ -60,7 +60,7 @@ pub(super) fn wanted() -> Vec<RequiredObject> {
             ..RequiredObject::once(GROUP, "clusterrolebindings", value)
         });
     }
-    all.extend(namespaced::wanted());
+    all.extend(namespaced::desired_objects());
     all
 }
 
@@ -226,7 +226,7 @@ mod tests {
 
     fn index() -> Index {
         let mut index = Index::new();
-        for wanted in wanted() {
+        for wanted in desired_objects() {
             let (name, namespace) = (
                 coracle_api::meta::name(&wanted.value).to_owned(),
                 Some(coracle_api::meta::namespace(&wanted.value))

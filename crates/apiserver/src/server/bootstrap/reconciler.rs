@@ -90,8 +90,8 @@ impl Reconciler {
         // Objects in namespaces need their namespaces first.
         let objects = objects::namespaces()
             .into_iter()
-            .chain([api_service::service(service_cidr), service_range::wanted(service_cidr)])
-            .chain(flow_control::wanted())
+            .chain([api_service::service(service_cidr), service_range::desired_objects(service_cidr)])
+            .chain(flow_control::desired_objects())
             .chain(more);
         Self {
             objects: objects.map(MaintainedObject::new).collect(),

@@ -17,7 +17,7 @@ const NAME: &str = "kubernetes";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 
 /// The range.
-pub(super) fn wanted(service_cidr: Ipv4Net) -> RequiredObject {
+pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
     let range = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",

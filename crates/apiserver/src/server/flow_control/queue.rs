@@ -48,7 +48,7 @@ pub(super) enum Entry {
 
 /// There is no place, nor one to wait at.
 #[derive(Debug)]
-pub(super) struct Full;
+pub(super) struct QueueFull;
 
 impl PriorityLevelQueue {
     /// Changes the limits. More places are filled as those that are taken come free.
@@ -61,15 +61,15 @@ impl PriorityLevelQueue {
     /// Lets a request of `flow` in, or has it wait.
     ///
     /// # Errors
-    /// [`Full`] when its queues are, or the level has none.
-    pub(super) fn enter(self: &Arc<Self>, flow: u64) -> Result<Entry, Full> {
+    /// [`QueueFull`] when its queues are, or the level has none.
+    pub(super) fn enter(self: &Arc<Self>, flow: u64) -> Result<Entry, QueueFull> {
         let mut state = self.0.lock();
         if state.taken < state.seats && state.waiting.is_empty() {
             state.taken += 1;
             return Ok(Entry::Seat(Seat(self.clone())));
         }
         // Where nothing is under way nobody would ever be called.
-        let queue = state.queue_of(flow).filter(|_| state.taken > 0).ok_or(Full)?;
+        let queue = state.queue_of(flow).filter(|_| state.taken > 0).ok_or(QueueFull)?;
         let length_max = state.queuing.length_max;
         let waiting = state.waiting.entry(queue).or_default();
         if waiting.len() >= length_max {
@@ -79,7 +79,7 @@ impl PriorityLevelQueue {
             if waiting.is_empty() {
                 state.waiting.remove(&queue);
             }
-            return Err(Full);
+            return Err(QueueFull);
         }
         let (turn, wait) = oneshot::channel();
         waiting.push_back(turn);
@@ -150,14 +150,14 @@ mod tests {
         lane
     }
 
-    fn seat(entry: Result<Entry, Full>) -> Seat {
+    fn seat(entry: Result<Entry, QueueFull>) -> Seat {
         match entry {
             Ok(Entry::Seat(seat)) => seat,
             _ => panic!("no seat"),
         }
     }
 
-    fn wait(entry: Result<Entry, Full>) -> oneshot::Receiver<Seat> {
+    fn wait(entry: Result<Entry, QueueFull>) -> oneshot::Receiver<Seat> {
         match entry {
             Ok(Entry::Wait(wait)) => wait,
             _ => panic!("no wait"),

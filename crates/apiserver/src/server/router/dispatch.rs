@@ -11,11 +11,11 @@ use http::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::call::{call, read_body};
-use super::{Front, proxy, streams};
+use super::{HandlerChain, proxy, streams};
 use crate::aggregator::usage;
 use crate::audit::{Level, Record};
 use crate::endpoints::discovery::{self, Catalog};
-use crate::endpoints::negotiate::{self, Forms};
+use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
 use crate::registry::Reply;
 use crate::request::{Encoding, RequestInfo, Verb};
@@ -25,7 +25,7 @@ use crate::server::config::Extension;
 /// The media type of protobuf bodies.
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-impl Front {
+impl HandlerChain {
     pub(super) async fn dispatch(
         &self,
         parts: &Parts,
@@ -40,7 +40,7 @@ impl Front {
             && (extension.server.is_some() || info.is_resource)
         {
             if extension.server.is_none() {
-                let format = negotiate::resource_format(&parts.headers, info, Forms::Text)?;
+                let format = negotiate::resource_format(&parts.headers, info, Representations::Text)?;
                 let metrics = usage::answer(&self.registry, info).await?;
                 return Ok(respond::object(StatusCode::OK, &metrics, format));
             }
@@ -90,7 +90,7 @@ impl Front {
             return Box::pin(self.virtual_resources.answer(resource, &call)).await;
         }
         let custom = row.is_some_and(|row| row.is_custom()) && info.subresource.as_deref() != Some("scale");
-        let forms = if custom { Forms::Text } else { Forms::All };
+        let forms = if custom { Representations::Text } else { Representations::All };
         let format = negotiate::resource_format(&parts.headers, info, forms)?;
         let body = read_body(parts, body).await?;
         let mut call = call(parts, info, user, body, format)?;

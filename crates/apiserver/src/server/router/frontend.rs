@@ -13,17 +13,17 @@ use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
 use super::proxy::PagePrefix;
-use super::{Door, Front, Router, refuse_other_sites};
+use super::{Door, HandlerChain, Router, refuse_other_sites};
 use crate::audit::Record;
 use crate::authentication::bearer;
 use crate::request::{Peer, RequestInfo};
 
 /// The server, as its [`crate::config::Frontend`] sees it.
 #[derive(Clone)]
-pub struct Backend(pub(super) Arc<Front>);
+pub struct Backend(pub(super) Arc<HandlerChain>);
 
 /// How a client was authenticated.
-pub enum Proof {
+pub enum AuthenticationMethod {
     /// By this bearer token.
     Token(String),
     /// By a client certificate that ends then, in Unix seconds.
@@ -37,7 +37,7 @@ impl Backend {
     ///
     /// # Errors
     /// 401 without credentials, 403 for a node, and for a stream that a page of another site opens.
-    pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, Proof), Status> {
+    pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
         refuse_other_sites(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
         let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
@@ -47,9 +47,9 @@ impl Backend {
             return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
         }
         let proof = match (peer, bearer(parts)) {
-            _ if parts.headers.contains_key("impersonate-user") => Proof::Impersonation,
-            (Some(peer), _) => Proof::Certificate(peer.not_after_s),
-            (None, Some(token)) => Proof::Token(token.to_owned()),
+            _ if parts.headers.contains_key("impersonate-user") => AuthenticationMethod::Impersonation,
+            (Some(peer), _) => AuthenticationMethod::Certificate(peer.not_after_s),
+            (None, Some(token)) => AuthenticationMethod::Token(token.to_owned()),
             (None, None) => return Err(Status::unauthorized()),
         };
         if let Some(record) = Record::of(parts) {

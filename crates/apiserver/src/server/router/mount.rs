@@ -11,14 +11,14 @@ use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
 
-use super::Front;
+use super::HandlerChain;
 use crate::audit::Record;
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 
 /// Who asks, for a component that has to find out what they may.
 pub struct Access<'a> {
-    front: &'a Front,
+    chain: &'a HandlerChain,
     user: UserInfo,
 }
 
@@ -39,7 +39,7 @@ impl Access<'_> {
     #[must_use]
     pub fn runs_image(&self, is_meant: &dyn Fn(&str) -> bool) -> bool {
         let node = node_of(&self.user.name, &self.user.groups);
-        node.zip(self.front.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_meant))
+        node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_meant))
     }
 
     /// Whether the user may `verb` a resource that need not exist in the API. Without a namespace it is
@@ -47,7 +47,7 @@ impl Access<'_> {
     ///
     /// # Errors
     /// 403, worded as for every resource.
-    pub async fn may(
+    pub async fn is_allowed(
         &self,
         verb: Verb,
         (group, plural): (&str, &str),
@@ -68,28 +68,28 @@ impl Access<'_> {
             name: name.map(str::to_owned),
             rest: Vec::new(),
         };
-        self.front.authorize(&self.user, &info).await
+        self.chain.authorize(&self.user, &info).await
     }
 }
 
 /// Hands a request on. There is no deadline: what is sent may be large.
 pub(super) async fn pass(
-    front: &Front,
+    chain: &HandlerChain,
     mount: &dyn Mount,
     parts: &Parts,
     info: &RequestInfo,
     body: Body,
 ) -> Response<Body> {
-    let Ok(user) = front.authenticator.identify(&with_token(parts), &front.authorizer).await else {
+    let Ok(user) = chain.authenticator.identify(&with_token(parts), &chain.authorizer).await else {
         return mount.refuse();
     };
     if let Some(record) = Record::of(parts) {
         record.received(parts, info, &user).await;
     }
-    let running = front.metrics.start_long(info.verb.as_str(), "", "");
+    let running = chain.metrics.start_long(info.verb.as_str(), "", "");
     let request = Request::from_parts(parts.clone(), body);
-    let response = mount.answer(Access { front, user }, request).await;
-    front.until_stopped(response, (running, None))
+    let response = mount.answer(Access { chain, user }, request).await;
+    chain.until_stopped(response, (running, None))
 }
 
 /// The request with the password of basic authentication as its token: tools that know nothing else

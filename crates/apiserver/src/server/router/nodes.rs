@@ -18,7 +18,7 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 use serde_json::Value;
 
-use super::Front;
+use super::HandlerChain;
 use crate::authentication::BoundNode;
 use crate::request::{Peer, RequestInfo, Verb};
 use crate::storage::Object;
@@ -26,8 +26,8 @@ use crate::storage::Object;
 /// Who nodes are when they read of others.
 const PROXY: &str = "system:kube-proxy";
 
-impl Front {
-    /// [`Front::dispatch`], within the limits of a node if one asks.
+impl HandlerChain {
+    /// [`HandlerChain::dispatch`], within the limits of a node if one asks.
     pub(super) async fn dispatch_limited(
         &self,
         parts: &Parts,
@@ -76,7 +76,7 @@ impl Front {
 }
 
 fn has_certificates(node: &Object) -> bool {
-    gets_gateway_certificates(|key| node.facts.label(key))
+    gets_gateway_certificates(|key| node.attributes.label(key))
 }
 
 /// The same request for uncompressed JSON: no Table, no protobuf.

@@ -10,7 +10,7 @@ use http::{Method, Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::Front;
+use super::HandlerChain;
 use super::dispatch::is_custom_group;
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::{negotiate, respond};
@@ -21,7 +21,7 @@ use crate::server::zpages::Page;
 /// Where the keys are told that ServiceAccount tokens are believed by.
 const KEY_SET: &str = "/openid/v1/jwks";
 
-impl Front {
+impl HandlerChain {
     /// Answers paths that are no resources.
     pub(super) async fn path(&self, parts: &Parts, info: &RequestInfo) -> Result<Response<Body>, Status> {
         let path = info.path.trim_end_matches('/');

@@ -231,7 +231,7 @@ pub(super) async fn delegate(
     // The hash that a client has of the document is one of ours.
     let uri = if path.starts_with("/openapi/") { path.parse().ok() } else { None };
     *request.uri_mut() = uri.unwrap_or_else(|| parts.uri.clone());
-    *request.headers_mut() = passed_on(&parts.headers);
+    *request.headers_mut() = forwarded_headers(&parts.headers);
     request.headers_mut().extend(identity(user));
     let answer = registry.outbound().send(server, request).await.map_err(unreachable)?;
     Ok(sandbox::confine(upgraded(parts, answer)))
@@ -317,7 +317,7 @@ async fn forward(
     let uri: Uri = path.parse().map_err(unreachable)?;
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), uri);
-    *request.headers_mut() = passed_on(&parts.headers);
+    *request.headers_mut() = forwarded_headers(&parts.headers);
     request.headers_mut().extend(forwarded(parts, host));
     request.headers_mut().insert(HOST, host.parse().map_err(unreachable)?);
     let answer = sender.send_request(request).await.map_err(unreachable)?;
@@ -342,7 +342,7 @@ pub(super) fn upgraded(parts: &Parts, mut answer: Response<Incoming>) -> Respons
 }
 
 /// The headers that the other side gets.
-pub(super) fn passed_on(headers: &HeaderMap) -> HeaderMap {
+pub(super) fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let is_upgrade = headers.contains_key(UPGRADE);
     let mut kept = headers.clone();
     for name in headers.keys() {
@@ -428,7 +428,7 @@ mod tests {
             ("accept", "*/*"),
         ];
         let headers = given.map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
-        let kept = passed_on(&headers.into_iter().collect());
+        let kept = forwarded_headers(&headers.into_iter().collect());
         assert_eq!(kept.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["accept"]);
     }
 }

@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
 
-use super::proxy::{passed_on, upgraded};
+use super::proxy::{forwarded_headers, upgraded};
 use crate::endpoints::virtual_resources;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::kubelet;
@@ -98,7 +98,7 @@ pub(super) async fn open(
         kubelet::Endpoint::of(&loopback::get(registry, ResourcePath::core("nodes").named(node)).await?)?;
     let mut request = Request::builder().method(parts.method.clone()).uri(&path);
     if let Some(headers) = request.headers_mut() {
-        *headers = passed_on(&parts.headers);
+        *headers = forwarded_headers(&parts.headers);
     }
     let answer = kubelet::send(&config.kubelets, &endpoint, request).await?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {

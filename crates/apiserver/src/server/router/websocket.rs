@@ -56,7 +56,11 @@ pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
 }
 
 /// Hands a streamed answer on over a WebSocket, if the client has asked for one.
-pub(super) async fn carry(parts: &Parts, info: &RequestInfo, answer: Response<Body>) -> Response<Body> {
+pub(super) async fn upgrade_if_requested(
+    parts: &Parts,
+    info: &RequestInfo,
+    answer: Response<Body>,
+) -> Response<Body> {
     let upgrade = parts.headers.get(UPGRADE);
     let is_asked = upgrade.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let form = answer.headers().get(CONTENT_TYPE).map(|form| form.as_bytes()).unwrap_or_default();

@@ -329,9 +329,9 @@ impl KindCache {
     pub(crate) fn decode(&self, kv: &KeyValue) -> Option<Object> {
         let tail = self.tail(&kv.key)?;
         match self.kind.decode(kv) {
-            Ok((stored, facts)) => {
+            Ok((stored, attributes)) => {
                 let change = if kv.version == 1 { EventType::Added } else { EventType::Modified };
-                Some(Object::new(tail, change, &stored, kv.mod_revision, facts))
+                Some(Object::new(tail, change, &stored, kv.mod_revision, attributes))
             }
             Err(error) => {
                 tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "unreadable object in the store");
@@ -398,6 +398,6 @@ fn concerns(event: &Event, scope: &WatcherScope) -> bool {
         WatcherScope::Field(value) => [&event.new, &event.old]
             .into_iter()
             .flatten()
-            .any(|object| object.facts.field(INDEXED_FIELD) == Some(&**value)),
+            .any(|object| object.attributes.field(INDEXED_FIELD) == Some(&**value)),
     }
 }

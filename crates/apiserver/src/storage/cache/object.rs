@@ -16,14 +16,14 @@ use crate::storage::cache::event::EventType;
 
 /// What selectors look at, parsed once per version.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct SelectionAttributes {
     /// `metadata.labels`. A map would take ten times the memory, for a handful of them.
     labels: Box<[(Box<str>, Box<str>)]>,
     /// The kind's selectable fields with their values, without `metadata.*`.
     fields: Box<[(Cow<'static, str>, Box<str>)]>,
 }
 
-impl Facts {
+impl SelectionAttributes {
     /// Of an object with these labels and selectable fields.
     pub(crate) fn new(labels: Option<&Map<String, Value>>, fields: Vec<(Cow<'static, str>, String)>) -> Self {
         let labels = labels.into_iter().flatten();
@@ -59,7 +59,7 @@ pub(crate) struct Object {
     /// Revision of the store that made this version.
     pub(crate) revision: i64,
     /// Facts for selectors.
-    pub(crate) facts: Facts,
+    pub(crate) attributes: SelectionAttributes,
 }
 
 impl Object {
@@ -70,7 +70,7 @@ impl Object {
         change: EventType,
         stored: &Stored,
         revision: i64,
-        facts: Facts,
+        attributes: SelectionAttributes,
     ) -> Self {
         let prefix = change.frame_prefix();
         let mut frame = Vec::with_capacity(prefix.len() + stored.json.len() + 48);
@@ -86,7 +86,7 @@ impl Object {
             version_len,
             metadata_at: stored.splice_at.saturating_sub(METADATA_OPEN.len()),
             revision,
-            facts,
+            attributes,
         }
     }
 

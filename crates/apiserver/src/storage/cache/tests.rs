@@ -13,9 +13,9 @@ fn object(name: &str, revision: i64, color: &str) -> Arc<Object> {
         "metadata": {"name": name, "namespace": "ns", "uid": format!("uid-{name}"), "labels": {"color": color},
             "ownerReferences": [{"uid": "another's"}]}, "data": {"uid": "none"}});
     let labels = value["metadata"]["labels"].as_object();
-    let facts = Facts::new(labels, vec![("spec.nodeName".into(), color.to_owned())]);
+    let attributes = SelectionAttributes::new(labels, vec![("spec.nodeName".into(), color.to_owned())]);
     let stored = Stored::from_value(&value, 1);
-    Arc::new(Object::new(Arc::from(format!("ns/{name}")), EventType::Added, &stored, revision, facts))
+    Arc::new(Object::new(Arc::from(format!("ns/{name}")), EventType::Added, &stored, revision, attributes))
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn the_object_is_a_slice_of_the_frame_that_announced_it() {
 #[test]
 fn events_follow_what_a_selector_saw_before_and_sees_now() {
     let (red, blue) = (object("a", 1, "red"), object("a", 2, "blue"));
-    let is_red = |object: &Object| object.facts.label("color") == Some("red");
+    let is_red = |object: &Object| object.attributes.label("color") == Some("red");
     let turned = Event::new(1, 2, Some(blue.clone()), Some(red.clone()));
     assert_eq!(turned.change_for(is_red), Some(EventType::Deleted));
     let shown: Value = serde_json::from_slice(&turned.body(EventType::Deleted)).unwrap();

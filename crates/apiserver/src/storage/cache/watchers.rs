@@ -100,7 +100,7 @@ impl Watchers {
             return;
         }
         let value = |object: &Option<Arc<Object>>| {
-            object.as_ref().and_then(|object| object.facts.field(INDEXED_FIELD)).map(str::to_owned)
+            object.as_ref().and_then(|object| object.attributes.field(INDEXED_FIELD)).map(str::to_owned)
         };
         let (new, old) = (value(&event.new), value(&event.old));
         if let Some(new) = &new {

@@ -165,7 +165,7 @@ impl Service {
     }
 
     /// What is wrong with the plugin, if anything.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn health_error(&self) -> Option<String> {
         self.trouble.lock().as_ref().map(|why| format!("kms provider {:?}: {why}", self.name))
     }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 use coracle_client::{ObjectKey, api_message};
-use coracle_images::{CLUSTER_REGISTRY, Credentials, Facts, Progress, Puller};
+use coracle_images::{CLUSTER_REGISTRY, Credentials, ModuleReport, Progress, Puller};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Api;
 use kube::api::ListParams;
@@ -177,7 +177,7 @@ fn read_module(file: &Path) -> Result<Vec<u8>> {
     if !module.starts_with(b"\0asm") {
         bail!("{} is not a WebAssembly module", file.display());
     }
-    match Facts::of(&module) {
+    match ModuleReport::of(&module) {
         Ok(_) => Ok(module),
         Err(why) => bail!("{} is not a WebAssembly module: {why}", file.display()),
     }

@@ -14,13 +14,13 @@ use crate::datadir;
 use crate::upgrade::release::{self, CHECKSUMS};
 use crate::upgrade::staging::{self, Request};
 use crate::upgrade::state::Releases;
-use crate::upgrade::wire::Terms;
+use crate::upgrade::wire::TrialCriteria;
 
 /// How often an outcome is looked for.
 const POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
-    let terms = Terms {
+    let terms = TrialCriteria {
         min_ready_seconds: arguments.min_ready.as_secs(),
         timeout_seconds: arguments.timeout.as_secs(),
     };

@@ -34,10 +34,10 @@ fn every_metric_and_rule_survives_the_old_form() {
         json!({"scaleTargetRef": target(), "minReplicas": 1, "maxReplicas": 4, "metrics": metrics, "behavior": behavior}),
         json!({"currentReplicas": 2, "desiredReplicas": 3, "currentMetrics": current, "conditions": conditions}),
     );
-    let shown = Autoscaler.show(stored.clone()).unwrap();
-    assert_eq!(shown["spec"]["targetCPUUtilizationPercentage"], 55);
-    assert_eq!(shown["status"]["currentCPUUtilizationPercentage"], 40);
-    assert_eq!(Autoscaler.store(shown).unwrap(), stored);
+    let served = Autoscaler.to_served(stored.clone()).unwrap();
+    assert_eq!(served["spec"]["targetCPUUtilizationPercentage"], 55);
+    assert_eq!(served["status"]["currentCPUUtilizationPercentage"], 40);
+    assert_eq!(Autoscaler.to_stored(served).unwrap(), stored);
 }
 
 #[test]
@@ -48,13 +48,13 @@ fn annotations_read_as_from_kube_apiserver() {
             "behavior": {"scaleUp": {"policies": [{"type": "Pods", "value": 4, "periodSeconds": 15}]}}}),
         json!({}),
     );
-    let shown = Autoscaler.show(stored).unwrap();
+    let served = Autoscaler.to_served(stored).unwrap();
     assert_eq!(
-        meta::annotation(&shown, METRICS),
+        meta::annotation(&served, METRICS),
         Some(r#"[{"type":"Pods","pods":{"metricName":"knots","targetAverageValue":"12500m"}}]"#)
     );
     assert_eq!(
-        meta::annotation(&shown, BEHAVIOR),
+        meta::annotation(&served, BEHAVIOR),
         Some(
             r#"{"ScaleUp":{"StabilizationWindowSeconds":null,"SelectPolicy":null,"Policies":[{"Type":"Pods","Value":4,"PeriodSeconds":15}],"Tolerance":null},"ScaleDown":null}"#
         )
@@ -64,9 +64,9 @@ fn annotations_read_as_from_kube_apiserver() {
 #[test]
 fn an_autoscaler_of_the_old_form_watches_the_processor() {
     let old = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
-    let stored = Autoscaler.store(old(json!({"maxReplicas": 4}))).unwrap();
+    let stored = Autoscaler.to_stored(old(json!({"maxReplicas": 4}))).unwrap();
     assert_eq!(stored["spec"]["metrics"], json!([utilization(80)]));
-    let stored = Autoscaler.store(old(json!({"targetCPUUtilizationPercentage": 0}))).unwrap();
+    let stored = Autoscaler.to_stored(old(json!({"targetCPUUtilizationPercentage": 0}))).unwrap();
     assert_eq!(stored["spec"]["metrics"], json!([utilization(0)]));
     assert_eq!(stored["metadata"], json!({"name": "a"}));
 }
@@ -75,7 +75,7 @@ fn an_autoscaler_of_the_old_form_watches_the_processor() {
 fn annotations_that_say_nothing_are_dropped() {
     for text in ["no json", "{}", r#"[{"type": "Pods", "pods": {"targetAverageValue": "lots"}}]"#] {
         let old = json!({"metadata": {"annotations": {METRICS: text, BEHAVIOR: "[]"}}, "spec": {}});
-        let stored = Autoscaler.store(old).unwrap();
+        let stored = Autoscaler.to_stored(old).unwrap();
         assert_eq!(stored["spec"], json!({"metrics": [utilization(80)]}), "{text}");
         assert!(stored["metadata"].get("annotations").is_none());
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::schema::inside;
+use super::schema::subschemas;
 use super::versions;
 use crate::custom;
 use crate::view::{at, text};
@@ -25,7 +25,7 @@ fn collect<'a>(schema: &'a Value, found: &mut Vec<&'a str>) {
     if !format.is_empty() && !is_known(format, text(schema, "type")) {
         found.push(format);
     }
-    inside(schema).into_iter().for_each(|one| collect(one, found));
+    subschemas(schema).into_iter().for_each(|one| collect(one, found));
 }
 
 /// Whether a format means something for values of a type. Lists, objects and booleans have none.

@@ -5,9 +5,9 @@ use coracle_api::schema::Schema;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::lists::{self, Tolerated};
+use super::lists::{self, ValidationOptions};
 use super::rules;
-use super::schema::{EMBEDDED, KEEPS_UNKNOWN, META_FIELDS, UNSUPPORTED, inner, is_said};
+use super::schema::{EMBEDDED, KEEPS_UNKNOWN, META_FIELDS, UNSUPPORTED, has_keyword, inner};
 use crate::custom::{self, Costs};
 use crate::view::{at, entries, flag, has, list, text};
 
@@ -18,7 +18,7 @@ const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "st
 pub(super) fn validate(
     schema: &Value,
     values: Option<&Schema>,
-    tolerated: Tolerated,
+    tolerated: ValidationOptions,
     path: &FieldPath<'_>,
     costs: &mut Costs,
     errors: &mut FieldErrors,
@@ -50,7 +50,7 @@ struct SchemaContext<'a> {
 }
 
 struct Walk<'w> {
-    tolerated: Tolerated,
+    tolerated: ValidationOptions,
     costs: &'w mut Costs,
     errors: &'w mut FieldErrors,
     of_rules: &'w mut FieldErrors,
@@ -83,7 +83,7 @@ impl Walk<'_> {
             let why = format!("must not be set {reason}");
             self.errors.push(FieldError::forbidden(path.child("default"), why));
         }
-        for name in UNSUPPORTED.into_iter().filter(|name| is_said(schema, name)) {
+        for name in UNSUPPORTED.into_iter().filter(|name| has_keyword(schema, name)) {
             self.errors.push(FieldError::forbidden(path.child(name), format!("{name} is not supported")));
         }
         if ty == "null" {

@@ -17,7 +17,7 @@ const MAP_TYPES: [&str; 2] = ["atomic", "granular"];
 
 /// What a stored definition may have though a new one may not.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Tolerated {
+pub(super) struct ValidationOptions {
     /// Sets whose items are not replaced whole.
     pub(super) sets: bool,
     /// Sets and lists by keys whose items or keys may be missing.
@@ -25,7 +25,12 @@ pub(super) struct Tolerated {
 }
 
 /// Finds what is wrong with how the values of a schema merge.
-pub(super) fn validate(schema: &Value, tolerated: Tolerated, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate(
+    schema: &Value,
+    tolerated: ValidationOptions,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     merge_type(schema, (MAP_TYPE, "object", &MAP_TYPES), path, errors);
     let split = split_items(schema).filter(|_| !tolerated.sets && text(schema, "type") == "array");
     if let Some(name) = split {

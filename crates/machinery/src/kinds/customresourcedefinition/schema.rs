@@ -5,7 +5,7 @@ use coracle_api::schema::{Schema, builtin, from_crd};
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::lists::Tolerated;
+use super::lists::ValidationOptions;
 use super::{keywords, rules, structural};
 use crate::cel::Budget;
 use crate::custom::{self, Costs, Rules};
@@ -66,13 +66,13 @@ const ROOT_BESIDE_STATUS: [(&str, &str); 22] = [
 
 /// What to know about a schema before it is judged.
 #[derive(Clone, Copy)]
-pub(super) struct About {
+pub(super) struct SchemaOptions {
     /// Whether the status is a part of its own.
     pub(super) has_status: bool,
     /// Whether it is stored as it is.
     pub(super) is_stored: bool,
     /// What it may go on with.
-    pub(super) tolerated: Tolerated,
+    pub(super) tolerated: ValidationOptions,
 }
 
 /// The schema that stands under a name; `None` for what else may stand there.
@@ -81,7 +81,7 @@ pub(super) fn inner<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
 }
 
 /// The schemas that a schema has inside, wherever it may have some.
-pub(super) fn inside(schema: &Value) -> Vec<&Value> {
+pub(super) fn subschemas(schema: &Value) -> Vec<&Value> {
     let mut found: Vec<&Value> = Vec::new();
     for (name, is_map) in INSIDE {
         match schema.get(name) {
@@ -96,17 +96,17 @@ pub(super) fn inside(schema: &Value) -> Vec<&Value> {
 
 /// Whether a schema is so, or one inside it.
 pub(super) fn any(schema: &Value, is_so: fn(&Value) -> bool) -> bool {
-    is_so(schema) || inside(schema).into_iter().any(|one| any(one, is_so))
+    is_so(schema) || subschemas(schema).into_iter().any(|one| any(one, is_so))
 }
 
 /// Brings a schema into the form in which it is kept. A default of `null` is none.
-pub(super) fn settle(schema: &mut Value) {
+pub(super) fn normalize(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else { return };
     if schema.get("default") == Some(&Value::Null) {
         schema.remove("default");
     }
     for (name, is_map) in INSIDE {
-        let each: fn(&mut Value) = if APART.contains(&name) { settle_apart } else { settle };
+        let each: fn(&mut Value) = if APART.contains(&name) { normalize_apart } else { normalize };
         match schema.get_mut(name) {
             Some(Value::Array(schemas)) => schemas.iter_mut().for_each(each),
             Some(Value::Object(schemas)) if is_map => schemas.values_mut().for_each(each),
@@ -117,21 +117,21 @@ pub(super) fn settle(schema: &mut Value) {
 }
 
 /// Settles a schema that was taken as it came: what nobody knows in it goes without a word.
-fn settle_apart(schema: &mut Value) {
+fn normalize_apart(schema: &mut Value) {
     if let Some(keywords) = builtin(KEYWORDS).filter(|_| schema.is_object()) {
         decode::prune(schema, keywords);
     }
-    settle(schema);
+    normalize(schema);
 }
 
 /// Whether a schema says something under a name; an empty text is nothing.
-pub(super) fn is_said(schema: &Value, name: &str) -> bool {
+pub(super) fn has_keyword(schema: &Value, name: &str) -> bool {
     let said = at(schema, name);
     !said.is_null() && said.as_str() != Some("")
 }
 
 /// Finds what is wrong with a schema; `path` is what it lies in.
-pub(super) fn validate(schema: &Value, about: About, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate(schema: &Value, about: SchemaOptions, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (path, told) = (path.child("openAPIV3Schema"), errors.len());
     if about.has_status {
         root_beside_status(schema, &path, errors);
@@ -147,14 +147,14 @@ pub(super) fn validate(schema: &Value, about: About, path: &FieldPath<'_>, error
     if is_foreign && errors.len() == told {
         errors.push(FieldError::invalid(path, "", "OpenAPIV3Schema 'schema' is not supported"));
     }
-    costs.judge(&path, errors);
+    costs.validate_total(&path, errors);
 }
 
 /// Beside a status of its own a root may say only what holds without it.
 fn root_beside_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let names = schema.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     let odd: Vec<&str> = names
-        .filter(|name| is_said(schema, name))
+        .filter(|name| has_keyword(schema, name))
         .filter(|name| !ROOT_BESIDE_STATUS.iter().any(|(known, _)| known == name))
         .collect();
     let ty = text(schema, "type");
@@ -174,7 +174,7 @@ fn root_beside_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
 }
 
 fn has_foreign_keywords(schema: &Value) -> bool {
-    UNSUPPORTED.into_iter().chain(["$schema"]).any(|name| is_said(schema, name))
+    UNSUPPORTED.into_iter().chain(["$schema"]).any(|name| has_keyword(schema, name))
         || !list(schema, "items").is_empty()
         || schema.get(KEEPS_UNKNOWN) == Some(&Value::Bool(false))
 }
@@ -186,7 +186,7 @@ fn values_of(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> 
         match from_crd(schema) {
             Ok(values) => {
                 Defaults { budget: Budget::default(), errors: &mut found }
-                    .inside(schema, &values, None, path);
+                    .validate_subschemas(schema, &values, None, path);
                 if found.is_empty() {
                     return Some(values);
                 }
@@ -210,9 +210,15 @@ struct Defaults<'e> {
 
 impl Defaults<'_> {
     /// Looks inside a schema, of which `rules` are compiled if it lies in one that has a default.
-    fn inside(&mut self, schema: &Value, values: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
+    fn validate_subschemas(
+        &mut self,
+        schema: &Value,
+        values: &Schema,
+        rules: Option<&Rules>,
+        path: &FieldPath<'_>,
+    ) {
         if let (Some(items), Some(item)) = (inner(schema, "items"), values.item()) {
-            self.look(items, item, rules.map(Rules::items), &path.child("items"));
+            self.validate(items, item, rules.map(Rules::items), &path.child("items"));
         }
         let at_properties = path.child("properties");
         for (name, property) in entries(schema, "properties") {
@@ -222,21 +228,21 @@ impl Defaults<'_> {
             }
             if let Some(field) = values.field(name) {
                 let rules = rules.map(|rules| rules.field(name));
-                self.look(property, field.schema(), rules, &at_properties.key(name));
+                self.validate(property, field.schema(), rules, &at_properties.key(name));
             }
         }
         if let (Some(additional), Some(node)) = (inner(schema, "additionalProperties"), &values.additional) {
             let rules = rules.map(Rules::additional);
-            self.look(additional, node.schema(), rules, &path.child("additionalProperties"));
+            self.validate(additional, node.schema(), rules, &path.child("additionalProperties"));
         }
     }
 
-    fn look(&mut self, schema: &Value, values: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
+    fn validate(&mut self, schema: &Value, values: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
         if self.errors.len() >= custom::ERRORS_MAX {
             return;
         }
         let Some(default) = schema.get("default") else {
-            self.inside(schema, values, rules, path);
+            self.validate_subschemas(schema, values, rules, path);
             return;
         };
         // Once for all defaults below: to compile is dear.
@@ -257,6 +263,6 @@ impl Defaults<'_> {
             };
             error
         }));
-        self.inside(schema, values, Some(rules), path);
+        self.validate_subschemas(schema, values, Some(rules), path);
     }
 }

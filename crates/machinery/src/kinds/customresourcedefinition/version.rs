@@ -7,8 +7,8 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::super::check;
-use super::lists::{self, Tolerated};
-use super::schema::{self, About};
+use super::lists::{self, ValidationOptions};
+use super::schema::{self, SchemaOptions};
 use super::{fields, label};
 use crate::view::{at, flag, has, text};
 
@@ -24,7 +24,7 @@ pub(super) struct Versions<'a> {
     old: HashMap<&'a str, &'a Value>,
     /// The parts that all of them say alike.
     alike: Vec<&'static str>,
-    tolerated: Tolerated,
+    tolerated: ValidationOptions,
     /// Whether unknown fields are kept whatever the schemas say.
     is_careless: bool,
 }
@@ -44,13 +44,13 @@ impl<'a> Versions<'a> {
             all,
             old: old.iter().map(|version| (text(version, "name"), version)).collect(),
             alike: PARTS.into_iter().filter(is_alike).collect(),
-            tolerated: Tolerated { sets: had(lists::is_split_set), gaps: had(lists::has_gaps) },
+            tolerated: ValidationOptions { sets: had(lists::is_split_set), gaps: had(lists::has_gaps) },
             is_careless: flag(definition, "spec.preserveUnknownFields"),
         }
     }
 
     /// Looks at them one by one, and at their names; `path` is the spec's.
-    pub(super) fn each(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    pub(super) fn validate_each(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let at_versions = path.child("versions");
         for (i, _) in self.all.iter().enumerate().filter(|(_, version)| schema_of(version).is_null()) {
             let item = at_versions.index(i);
@@ -83,7 +83,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Looks at what all say alike; `path` is the spec's.
-    pub(super) fn together(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    pub(super) fn validate_common(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(first) = self.all.first() {
             self.objects(first, true, path, errors);
         }
@@ -102,7 +102,7 @@ impl<'a> Versions<'a> {
         let schema = own("schema").and_then(|schema| schema.get("openAPIV3Schema"));
         if let Some(schema) = schema {
             let has_status = |version: &Value| has(version, "subresources.status");
-            let about = About {
+            let about = SchemaOptions {
                 has_status: if alike { self.all.iter().any(has_status) } else { has_status(version) },
                 is_stored: self.stored(version).is_some_and(|old| schema_of(old) == schema),
                 tolerated: self.tolerated,

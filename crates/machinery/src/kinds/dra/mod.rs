@@ -5,7 +5,7 @@ use std::hash::Hash;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::{Kind, Look, check, lifecycle, metadata, resource};
+use super::{Kind, ValidationStep, check, lifecycle, metadata, resource};
 use crate::view::{at, get_mut, has, list, text};
 
 mod allocation;
@@ -55,8 +55,8 @@ impl Kind for DeviceClass {
         lifecycle::differs(new, old)
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::MetadataChanges, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::MetadataChanges, ValidationStep::Fields]
     }
 }
 
@@ -86,8 +86,8 @@ impl Kind for ResourceClaim {
         true
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::Metadata, Look::MetadataChanges, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::Metadata, ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 }
 

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::few;
-use crate::cel::{Kind, Program, Size, Type};
+use crate::cel::{OutputType, Program, Size, Type};
 use crate::view::{has, text};
 
 const SELECTORS_MAX: usize = 32;
@@ -39,7 +39,7 @@ fn expression(source: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         return;
     }
     let why = match Program::compile_binding(source, &[("device", device())]) {
-        Ok(program) if !matches!(program.result, Kind::Bool | Kind::Dyn) => {
+        Ok(program) if !matches!(program.result, OutputType::Bool | OutputType::Dyn) => {
             format!("must evaluate to bool or the unknown type, not {}", program.result)
         }
         Ok(program) => {

@@ -5,7 +5,7 @@ use coracle_api::selector::LabelSelector;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::{Map, Value};
 
-use super::{Kind, Look, selector, template};
+use super::{Kind, ValidationStep, selector, template};
 use crate::view::{at, flag, has, int, map, object_mut, set_default, text};
 
 mod failure_policy;
@@ -131,8 +131,8 @@ impl Kind for Job {
         out
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        Look::ANEW_AND_CHANGED
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        ValidationStep::ANEW_AND_CHANGED
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) fn take_mount_options(spec: &Value) -> bool {
 }
 
 /// Whether the content is where it was. A secret for growing may be added.
-pub(super) fn stay(after: &Value, before: &Value) -> bool {
+pub(super) fn are_unchanged(after: &Value, before: &Value) -> bool {
     let secret = "controllerExpandSecretRef";
     let mut csi = at(after, "csi").clone();
     if let (false, Some(csi)) = (has(before, &format!("csi.{secret}")), csi.as_object_mut()) {
@@ -203,8 +203,8 @@ mod tests {
     fn a_secret_for_growing_may_come_later() {
         let csi = |secret: Value| json!({"csi": {"driver": "a", "controllerExpandSecretRef": secret}});
         let bare = json!({"csi": {"driver": "a"}});
-        assert!(stay(&csi(json!({"name": "a"})), &bare));
-        assert!(!stay(&csi(json!({"name": "a"})), &csi(json!({"name": "b"}))));
-        assert!(!stay(&json!({"csi": {"driver": "b"}}), &bare));
+        assert!(are_unchanged(&csi(json!({"name": "a"})), &bare));
+        assert!(!are_unchanged(&csi(json!({"name": "a"})), &csi(json!({"name": "b"}))));
+        assert!(!are_unchanged(&json!({"csi": {"driver": "b"}}), &bare));
     }
 }

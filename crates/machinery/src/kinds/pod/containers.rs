@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::handlers::PROBES;
 use super::{env, handlers, mounts, resources, security};
 use crate::check;
-use crate::view::{at, given, has, int, list, text};
+use crate::view::{at, has, int, list, present_fields, text};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
@@ -138,7 +138,7 @@ fn is_given(container: &Value, name: &str) -> bool {
 
 /// Shows each container and where it is: first those that begin the pod, then the others.
 pub(super) fn each(spec: &Value, path: &FieldPath<'_>, see: &mut dyn FnMut(&Value, &FieldPath<'_>)) {
-    for kind in given(spec, &["initContainers", "containers", "ephemeralContainers"]) {
+    for kind in present_fields(spec, &["initContainers", "containers", "ephemeralContainers"]) {
         let lists = path.child(kind);
         for (i, container) in list(spec, kind).iter().enumerate() {
             see(container, &lists.index(i));

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::containers;
 use crate::check;
-use crate::view::{at, given, has, list, text};
+use crate::view::{at, has, list, present_fields, text};
 
 /// What a variable may be taken from.
 const SOURCES: [&str; 5] = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
@@ -66,7 +66,7 @@ fn from(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if !prefix.is_empty() {
             check::all(prefix, names::env_var_name(prefix), &item.child("prefix"), errors);
         }
-        let given = given(source, &["configMapRef", "secretRef"]);
+        let given = present_fields(source, &["configMapRef", "secretRef"]);
         for kind in &given {
             let place = item.child(kind);
             let name = check::required(at(source, kind), "name", &place, errors);
@@ -85,7 +85,7 @@ fn from(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let source = at(variable, "valueFrom");
-    let given = given(source, &SOURCES);
+    let given = present_fields(source, &SOURCES);
     for kind in &given {
         let (reference, place) = (at(source, kind), path.child(kind));
         match *kind {

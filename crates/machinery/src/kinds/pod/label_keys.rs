@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::view::{at, has, list, list_mut, map, object_mut};
 
 /// Adds to the selectors of a pod's affinity and spread what they take from its own labels.
-pub(super) fn settle(pod: &mut Value) {
+pub(super) fn merge_into_selectors(pod: &mut Value) {
     let spec = at(pod, "spec");
     if !has(spec, "affinity") && !has(spec, "topologySpreadConstraints") {
         return;
@@ -64,7 +64,7 @@ mod tests {
             "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term],
                 "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "podAffinityTerm": term}]}},
             "topologySpreadConstraints": [{"matchLabelKeys": ["hash"], "labelSelector": {}}, {"matchLabelKeys": ["hash"]}]}});
-        settle(&mut pod);
+        merge_into_selectors(&mut pod);
         let hash = json!({"key": "hash", "operator": "In", "values": ["1"]});
         let both = json!([hash, {"key": "tenant", "operator": "NotIn", "values": ["x"]}]);
         let affinity = &pod["spec"]["affinity"]["podAffinity"];

@@ -8,7 +8,7 @@ use coracle_api::quantity::Quantity;
 use coracle_api::{FieldErrors, FieldPath, meta, names};
 use serde_json::{Value, json};
 
-use super::{Kind, Look};
+use super::{Kind, ValidationStep};
 use crate::view::{at, flag, has, list, map, text};
 
 mod containers;
@@ -69,7 +69,7 @@ impl Kind for Pod {
         if let Some(object) = object.as_object_mut() {
             object.insert("status".to_owned(), status);
         }
-        label_keys::settle(object);
+        label_keys::merge_into_selectors(object);
     }
 
     fn identify(&self, object: &mut Value) {
@@ -126,8 +126,13 @@ impl Kind for Pod {
         }
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Metadata, Look::Fields, Look::Changes]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[
+            ValidationStep::MetadataChanges,
+            ValidationStep::Metadata,
+            ValidationStep::Fields,
+            ValidationStep::Changes,
+        ]
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

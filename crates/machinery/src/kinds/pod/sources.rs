@@ -10,7 +10,7 @@ use super::disks;
 use super::env::{VOLUME_FIELDS, field_reference, resource_reference};
 use crate::check;
 use crate::kinds::{naming, persistentvolumeclaim};
-use crate::view::{at, given, int, list, text};
+use crate::view::{at, int, list, present_fields, text};
 
 /// The sources that a pod's volume can have, in the order in which a second one is noticed; a
 /// volume without any is an `emptyDir`.
@@ -179,7 +179,7 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut taken: HashSet<&str> = HashSet::new();
     for (i, part) in list(source, "sources").iter().enumerate() {
         let place = sources.index(i);
-        let given = given(part, &PROJECTIONS);
+        let given = present_fields(part, &PROJECTIONS);
         for kind in &given {
             let (source, here) = (at(part, kind), place.child(kind));
             if *kind == "serviceAccountToken" {

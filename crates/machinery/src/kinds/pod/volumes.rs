@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
 use super::sources::{VOLUME_SOURCES, source};
 use crate::check;
-use crate::view::{at, given, has, list, text};
+use crate::view::{at, has, list, present_fields, text};
 
 /// Finds what is wrong with the volumes. Answers those that are fine, by name: what is wrong with
 /// a volume makes its mounts wrong, too.
@@ -38,7 +38,7 @@ pub(super) fn validate<'a>(
 }
 
 fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let mut kinds = given(volume, &VOLUME_SOURCES).into_iter();
+    let mut kinds = present_fields(volume, &VOLUME_SOURCES).into_iter();
     let Some(kind) = kinds.next() else {
         errors.push(FieldError::required(path, "must specify a volume type"));
         return;

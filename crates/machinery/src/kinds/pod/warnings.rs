@@ -11,7 +11,7 @@ use super::sources::VOLUME_SOURCES;
 use super::{containers, overlaps, profiles};
 use crate::check;
 use crate::kinds::persistentvolumeclaim;
-use crate::view::{at, entries, given, has, int, list, text};
+use crate::view::{at, entries, has, int, list, present_fields, text};
 
 /// Labels of nodes that have newer names.
 const OLD_LABELS: [(&str, &str); 5] = [
@@ -105,7 +105,7 @@ pub(in crate::kinds) fn warnings(pod: &Value, path: &FieldPath<'_>) -> Vec<Strin
 }
 
 fn labels(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
-    if given(spec, &["affinity", "nodeSelector", "topologySpreadConstraints"]).is_empty() {
+    if present_fields(spec, &["affinity", "nodeSelector", "topologySpreadConstraints"]).is_empty() {
         return;
     }
     let selector = path.child("nodeSelector");
@@ -173,7 +173,7 @@ fn volumes(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let volumes = path.child("volumes");
     for (i, volume) in list(spec, "volumes").iter().enumerate() {
         let item = volumes.index(i);
-        for kind in given(volume, &VOLUME_SOURCES) {
+        for kind in present_fields(volume, &VOLUME_SOURCES) {
             if let Some((_, why)) = OLD_VOLUMES.iter().find(|(old, _)| *old == kind) {
                 out.push(format!("{}: {why}", item.child(kind)));
             }
@@ -184,7 +184,7 @@ fn volumes(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
 }
 
 fn doubles(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
-    for kind in given(spec, &["hostAliases", "imagePullSecrets"]) {
+    for kind in present_fields(spec, &["hostAliases", "imagePullSecrets"]) {
         let key = if kind == "hostAliases" { "ip" } else { "name" };
         let (lists, items) = (path.child(kind), list(spec, kind));
         for i in check::repeated(items.iter().map(|item| text(item, key))) {
@@ -236,7 +236,7 @@ struct Port<'a> {
 fn ports(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let mut known: BTreeMap<(i64, &str), Vec<Port<'_>>> = BTreeMap::new();
     let mut named: BTreeMap<&str, String> = BTreeMap::new();
-    for kind in given(spec, &["initContainers", "containers", "ephemeralContainers"]) {
+    for kind in present_fields(spec, &["initContainers", "containers", "ephemeralContainers"]) {
         let lists = path.child(kind);
         for (i, container) in list(spec, kind).iter().enumerate() {
             let item = lists.index(i);

@@ -70,7 +70,7 @@ pub(super) fn same(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
 /// # Errors
 /// What does not fit together, or what the cluster does not have. The first step with errors is the
 /// last one.
-pub(super) fn settle_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
+pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
     if is_name(spec) || is_left_alone(spec, old) {
         return Ok(());
     }
@@ -257,7 +257,7 @@ mod tests {
             ),
         ];
         for (mut spec, old, families, policy) in rows {
-            settle_families(&mut spec, &old).unwrap();
+            init_ip_families(&mut spec, &old).unwrap();
             assert_eq!((&spec["ipFamilies"], &spec["ipFamilyPolicy"]), (&families, &json!(policy)), "{spec}");
         }
     }
@@ -286,7 +286,7 @@ mod tests {
             (with(json!(["10.0.0.1"]), json!({"clusterIP": "10.0.0.2"})), vec!["spec.clusterIPs"]),
         ];
         for (mut spec, expected) in rows {
-            let errors = settle_families(&mut spec, &Value::Null).unwrap_err();
+            let errors = init_ip_families(&mut spec, &Value::Null).unwrap_err();
             let paths: Vec<&str> = errors.iter().map(|e| e.path.as_str()).collect();
             assert_eq!(paths, expected, "{spec}");
         }

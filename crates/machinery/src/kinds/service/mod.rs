@@ -7,7 +7,7 @@
 use coracle_api::{FieldErrors, FieldPath, names};
 use serde_json::{Map, Value, json};
 
-use super::{Kind, Look};
+use super::{Kind, ValidationStep};
 use crate::view::{at, list, list_mut, map, object_mut, set_default, text};
 
 mod addresses;
@@ -75,8 +75,8 @@ impl Kind for Service {
         status::validate(new, old, errors);
     }
 
-    fn update_looks(&self) -> &'static [Look] {
-        &[Look::MetadataChanges, Look::Changes, Look::Fields]
+    fn update_validation_steps(&self) -> &'static [ValidationStep] {
+        &[ValidationStep::MetadataChanges, ValidationStep::Changes, ValidationStep::Fields]
     }
 
     fn has_status(&self) -> bool {
@@ -110,9 +110,9 @@ impl Kind for Service {
 ///
 /// # Errors
 /// What is wrong with the addresses and families that it asks for.
-pub fn settle_families(new: &mut Value, old: &Value) -> Result<(), FieldErrors> {
+pub fn init_ip_families(new: &mut Value, old: &Value) -> Result<(), FieldErrors> {
     match new.get_mut("spec") {
-        Some(spec) => addresses::settle_families(spec, at(old, "spec")),
+        Some(spec) => addresses::init_ip_families(spec, at(old, "spec")),
         None => Ok(()),
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Level, Standard};
+use super::{Level, LevelVersion};
 use crate::admission::{list, text};
 
 /// A rule for a pod, or for the template of one.
-pub(super) type Check = fn(pod: &Value, standard: Standard) -> Option<String>;
+pub(super) type Check = fn(pod: &Value, standard: LevelVersion) -> Option<String>;
 
 /// The rules of the baseline, in the order in which they are told.
 pub(super) const BASELINE: [Check; 12] = [
@@ -104,11 +104,11 @@ fn setting<'a>(owner: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Whether the pod has users of its own: root in it is nobody on its node.
-fn has_own_users(pod: &Value, standard: Standard) -> bool {
+fn has_own_users(pod: &Value, standard: LevelVersion) -> bool {
     standard.has(35) && spec(pod).get("hostUsers") == Some(&Value::Bool(false))
 }
 
-fn is_windows(pod: &Value, standard: Standard) -> bool {
+fn is_windows(pod: &Value, standard: LevelVersion) -> bool {
     standard.has(25) && text(pod, "/spec/os/name") == "windows"
 }
 
@@ -165,7 +165,7 @@ fn lax_profile(owner: &Value, name: &str) -> Vec<String> {
         .collect()
 }
 
-fn app_armor(pod: &Value, _: Standard) -> Option<String> {
+fn app_armor(pod: &Value, _: LevelVersion) -> Option<String> {
     let (mut who, mut types) = of_all(pod, |owner| lax_profile(owner, "appArmorProfile"));
     let annotations = pod.pointer("/metadata/annotations").and_then(Value::as_object).into_iter().flatten();
     let is_fine =
@@ -190,7 +190,7 @@ fn added(container: &Value, known: &[&str]) -> Vec<String> {
     all.filter(|name| !known.contains(name)).map(str::to_owned).collect()
 }
 
-fn added_capabilities(pod: &Value, standard: Standard) -> Option<String> {
+fn added_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
     if standard.level > Level::Baseline && standard.has(22) {
         return None;
     }
@@ -200,14 +200,14 @@ fn added_capabilities(pod: &Value, standard: Standard) -> Option<String> {
     Some(format!("non-default capabilities ({why})"))
 }
 
-fn host_namespaces(pod: &Value, _: Standard) -> Option<String> {
+fn host_namespaces(pod: &Value, _: LevelVersion) -> Option<String> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
     let shared = shared.filter(|name| spec(pod).get(name) == Some(&Value::Bool(true)));
     let shared: Vec<String> = shared.map(|name| format!("{name}=true")).collect();
     (!shared.is_empty()).then(|| format!("host namespaces ({})", shared.join(", ")))
 }
 
-fn host_paths(pod: &Value, standard: Standard) -> Option<String> {
+fn host_paths(pod: &Value, standard: LevelVersion) -> Option<String> {
     let volumes = list(pod, "/spec/volumes").iter().filter(|volume| volume.get("hostPath").is_some());
     let names: Vec<String> = volumes.map(|volume| text(volume, "/name").to_owned()).collect();
     let is_told = standard.level == Level::Baseline && !names.is_empty();
@@ -220,7 +220,7 @@ fn uses(names: &[String], thing: &str, things: usize) -> String {
     format!("{} {verb} {thing}{}", counted("container", names), if things == 1 { "" } else { "s" })
 }
 
-fn host_ports(pod: &Value, _: Standard) -> Option<String> {
+fn host_ports(pod: &Value, _: LevelVersion) -> Option<String> {
     let (names, ports) = of_containers(pod, |one| {
         let ports = list(one, "/ports").iter().filter_map(|port| port.get("hostPort")?.as_u64());
         ports.filter(|port| *port != 0).map(|port| port.to_string()).collect()
@@ -228,7 +228,7 @@ fn host_ports(pod: &Value, _: Standard) -> Option<String> {
     Some(format!("hostPort ({} {})", uses(&names, "hostPort", ports.len()), ports.join(", ")))
 }
 
-fn probed_hosts(pod: &Value, standard: Standard) -> Option<String> {
+fn probed_hosts(pod: &Value, standard: LevelVersion) -> Option<String> {
     if !standard.has(34) {
         return None;
     }
@@ -242,7 +242,7 @@ fn probed_hosts(pod: &Value, standard: Standard) -> Option<String> {
     Some(format!("{what} ({} {})", uses(&names, what, hosts.len()), quoted(&hosts)))
 }
 
-fn privileged(pod: &Value, _: Standard) -> Option<String> {
+fn privileged(pod: &Value, _: LevelVersion) -> Option<String> {
     let (names, _) =
         of_containers(pod, |one| flagged(setting(one, "privileged") == Some(&Value::Bool(true))))?;
     Some(format!(
@@ -251,12 +251,12 @@ fn privileged(pod: &Value, _: Standard) -> Option<String> {
     ))
 }
 
-fn proc_mount(pod: &Value, standard: Standard) -> Option<String> {
+fn proc_mount(pod: &Value, standard: LevelVersion) -> Option<String> {
     let is_told_later = standard.level > Level::Baseline && standard.has(35);
     if is_told_later || has_own_users(pod, standard) { None } else { unmasked(pod) }
 }
 
-fn hardened_proc_mount(pod: &Value, standard: Standard) -> Option<String> {
+fn hardened_proc_mount(pod: &Value, standard: LevelVersion) -> Option<String> {
     if standard.has(35) { unmasked(pod) } else { None }
 }
 
@@ -269,7 +269,7 @@ fn unmasked(pod: &Value) -> Option<String> {
     Some(format!("procMount ({who} must not set securityContext.procMount to {masks})"))
 }
 
-fn selinux(pod: &Value, _: Standard) -> Option<String> {
+fn selinux(pod: &Value, _: LevelVersion) -> Option<String> {
     let option = |owner: &Value, name: &str| {
         setting(owner, &format!("seLinuxOptions/{name}"))
             .and_then(Value::as_str)
@@ -294,7 +294,7 @@ fn selinux(pod: &Value, _: Standard) -> Option<String> {
     Some(format!("seLinuxOptions ({who} set forbidden securityContext.seLinuxOptions: {why})"))
 }
 
-fn seccomp(pod: &Value, standard: Standard) -> Option<String> {
+fn seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
     if standard.level > Level::Baseline && standard.has(19) { None } else { unconfined(pod) }
 }
 
@@ -309,14 +309,14 @@ pub(crate) fn is_own_sysctl(name: &str) -> bool {
     SYSCTLS.iter().any(|(known, _)| *known == name)
 }
 
-fn sysctls(pod: &Value, standard: Standard) -> Option<String> {
+fn sysctls(pod: &Value, standard: LevelVersion) -> Option<String> {
     let is_own = |name: &str| SYSCTLS.iter().any(|(known, since)| *known == name && standard.has(*since));
     let names = list(pod, "/spec/securityContext/sysctls").iter().map(|one| text(one, "/name"));
     let names: Vec<&str> = names.filter(|name| !is_own(name)).collect();
     (!names.is_empty()).then(|| format!("forbidden sysctls ({})", names.join(", ")))
 }
 
-fn host_process(pod: &Value, _: Standard) -> Option<String> {
+fn host_process(pod: &Value, _: LevelVersion) -> Option<String> {
     let (who, _) = of_all(pod, |owner| {
         flagged(setting(owner, "windowsOptions/hostProcess") == Some(&Value::Bool(true)))
     });
@@ -324,7 +324,7 @@ fn host_process(pod: &Value, _: Standard) -> Option<String> {
     Some(format!("hostProcess ({who} must not set securityContext.windowsOptions.hostProcess=true)"))
 }
 
-fn escalation(pod: &Value, standard: Standard) -> Option<String> {
+fn escalation(pod: &Value, standard: LevelVersion) -> Option<String> {
     if is_windows(pod, standard) {
         return None;
     }
@@ -334,7 +334,7 @@ fn escalation(pod: &Value, standard: Standard) -> Option<String> {
     Some(format!("allowPrivilegeEscalation != false ({} {why})", counted("container", &names)))
 }
 
-fn kept_capabilities(pod: &Value, standard: Standard) -> Option<String> {
+fn kept_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
     if is_windows(pod, standard) || !standard.has(22) {
         return None;
     }
@@ -351,7 +351,7 @@ fn kept_capabilities(pod: &Value, standard: Standard) -> Option<String> {
     (!why.is_empty()).then(|| format!("unrestricted capabilities ({})", why.join("; ")))
 }
 
-fn volume_types(pod: &Value, _: Standard) -> Option<String> {
+fn volume_types(pod: &Value, _: LevelVersion) -> Option<String> {
     let (mut names, mut types) = (Vec::new(), BTreeSet::new());
     for volume in list(pod, "/spec/volumes") {
         let mut sources = volume.as_object().into_iter().flatten().map(|(name, _)| name);
@@ -371,7 +371,7 @@ fn volume_types(pod: &Value, _: Standard) -> Option<String> {
     Some(format!("restricted volume types ({who} {verb} {types})"))
 }
 
-fn may_be_root(pod: &Value, standard: Standard) -> Option<String> {
+fn may_be_root(pod: &Value, standard: LevelVersion) -> Option<String> {
     if has_own_users(pod, standard) {
         return None;
     }
@@ -388,7 +388,7 @@ fn may_be_root(pod: &Value, standard: Standard) -> Option<String> {
     Some(format!("runAsNonRoot != true (pod or {who} must set securityContext.runAsNonRoot=true)"))
 }
 
-fn is_root(pod: &Value, standard: Standard) -> Option<String> {
+fn is_root(pod: &Value, standard: LevelVersion) -> Option<String> {
     if !standard.has(23) || has_own_users(pod, standard) {
         return None;
     }
@@ -396,7 +396,7 @@ fn is_root(pod: &Value, standard: Standard) -> Option<String> {
     together(&who).map(|who| format!("runAsUser=0 ({who} must not set runAsUser=0)"))
 }
 
-fn hardened_seccomp(pod: &Value, standard: Standard) -> Option<String> {
+fn hardened_seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
     if is_windows(pod, standard) || !standard.has(19) {
         return None;
     }

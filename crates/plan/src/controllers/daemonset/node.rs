@@ -67,7 +67,7 @@ pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
 
 /// Has the scheduler put the pod on this node. What the template requires of nodes was looked at
 /// already.
-pub(super) fn aim(spec: &mut PodSpec, node: &str) {
+pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
     let rule = NodeSelectorRequirement {
         key: "metadata.name".to_owned(),
         operator: "In".to_owned(),

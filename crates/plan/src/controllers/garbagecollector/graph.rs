@@ -64,7 +64,7 @@ impl Object {
     }
 
     /// Whether an owner is certainly not where this object could have it.
-    pub(super) fn lacks(&self, owner: &OwnerReference, absent: &HashSet<Absent>) -> bool {
+    pub(super) fn is_owner_absent(&self, owner: &OwnerReference, absent: &HashSet<Absent>) -> bool {
         [None, self.namespace.as_deref()].iter().any(|place| absent.contains(&Absent::of(owner, *place)))
     }
 
@@ -226,7 +226,7 @@ impl Graph {
             return Vec::new();
         };
         let is_unknown =
-            |owner: &&OwnerReference| !self.reaches(object, owner) && !object.lacks(owner, absent);
+            |owner: &&OwnerReference| !self.reaches(object, owner) && !object.is_owner_absent(owner, absent);
         object.owners.iter().filter(is_unknown).cloned().collect()
     }
 

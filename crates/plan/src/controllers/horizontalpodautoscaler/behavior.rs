@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 
-use super::Past;
+use super::ScaleHistory;
 use crate::object;
 
 /// How long a workload keeps the largest size that was recommended, in seconds, unless told otherwise.
@@ -14,7 +14,7 @@ const REMEMBERED_S: i64 = 3_600;
 const GROWS_TO_MIN: i32 = 4;
 
 /// A size within the rules.
-pub(super) struct Limited {
+pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     /// Reason and message of the condition `AbleToScale`.
     pub(super) able: (&'static str, &'static str),
@@ -25,11 +25,11 @@ pub(super) struct Limited {
 /// What becomes of a wish for `desired` pods.
 pub(super) fn limit(
     spec: &HorizontalPodAutoscalerSpec,
-    past: &mut Past,
+    past: &mut ScaleHistory,
     current: i32,
     desired: i32,
     now: Timestamp,
-) -> Limited {
+) -> NormalizedReplicas {
     let behavior = spec.behavior.as_ref();
     let (up, down) = (
         behavior.and_then(|behavior| behavior.scale_up.as_ref()),
@@ -64,12 +64,12 @@ pub(super) fn limit(
         ),
     };
     let (replicas, bound) = bounded(spec, past, current, steady, now);
-    Limited { replicas, able, bound }
+    NormalizedReplicas { replicas, able, bound }
 }
 
 fn bounded(
     spec: &HorizontalPodAutoscalerSpec,
-    past: &Past,
+    past: &ScaleHistory,
     current: i32,
     wanted: i32,
     now: Timestamp,
@@ -107,7 +107,13 @@ fn bounded(
 }
 
 /// The size that the policies let a workload reach now: what was changed within a policy's period counts.
-fn fastest(rules: Option<&HPAScalingRules>, past: &Past, current: i32, now: Timestamp, grows: bool) -> i32 {
+fn fastest(
+    rules: Option<&HPAScalingRules>,
+    past: &ScaleHistory,
+    current: i32,
+    now: Timestamp,
+    grows: bool,
+) -> i32 {
     let select = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
     if select == "Disabled" {
         return current;

@@ -38,7 +38,7 @@ pub(super) struct Proposal {
 
 /// Why a metric asks for nothing.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Unknown {
+pub(super) struct MetricError {
     /// The reason of the condition.
     pub(super) reason: &'static str,
     pub(super) why: String,
@@ -229,7 +229,7 @@ pub(super) fn propose(
     metric: &MetricSpec,
     answer: &Result<Value, String>,
     scope: &Scope<'_>,
-) -> Result<Proposal, Unknown> {
+) -> Result<Proposal, MetricError> {
     let mut status = MetricStatus { type_: metric.type_.clone(), ..MetricStatus::default() };
     let (reason, name, outcome) = if let Some(source) = &metric.resource {
         let outcome = of_resource(&source.name, None, &source.target, answer, scope);
@@ -281,11 +281,11 @@ pub(super) fn propose(
         ("FailedGetExternalMetric", format!("external metric {}", source.metric.name), outcome)
     } else {
         let why = format!("unknown metric source type {:?}", metric.type_);
-        return Err(Unknown { reason: "InvalidMetricSourceType", why });
+        return Err(MetricError { reason: "InvalidMetricSourceType", why });
     };
     match outcome {
         Ok(replicas) => Ok(Proposal { replicas, name, status }),
-        Err(why) => Err(Unknown { reason, why: format!("failed to get {name}: {why}") }),
+        Err(why) => Err(MetricError { reason, why: format!("failed to get {name}: {why}") }),
     }
 }
 

@@ -54,7 +54,7 @@ fn snapshot(autoscaler: HorizontalPodAutoscaler, used: &[Option<i64>]) -> Snapsh
         }),
         pods: (0..size).map(pod).collect(),
         answers: vec![Ok(json!({"items": items}))],
-        past: Past::default(),
+        past: ScaleHistory::default(),
     }
 }
 

@@ -34,13 +34,13 @@ pub(super) fn decide(
     tally: &Tally<'_>,
     now: Timestamp,
 ) -> Option<Verdict> {
-    standing(status)
+    recorded(status)
         .or_else(|| failed_by_policy(spec, pods))
         .or_else(|| failed_by_limits(spec, status, tally, now))
         .or_else(|| succeeded(spec, tally))
 }
 
-pub(super) fn standing(status: &JobStatus) -> Option<Verdict> {
+pub(super) fn recorded(status: &JobStatus) -> Option<Verdict> {
     let known = status.conditions.iter().flatten().find(|known| {
         matches!(known.type_.as_str(), "SuccessCriteriaMet" | "FailureTarget") && known.status == "True"
     })?;

@@ -30,7 +30,7 @@ pub(super) fn failures(spec: &JobSpec, pod: &Pod) -> i32 {
 }
 
 /// The indexes that are given up because of these pods.
-pub(super) fn given_up<'a>(
+pub(super) fn failed_indexes<'a>(
     spec: &'a JobSpec,
     limit: i32,
     pods: &'a [&Pod],

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{EnvVar, Pod, PodTemplateSpec};
 
 use super::tally::{Tally, index_of, is_in_range};
 use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index};
-use crate::action::{Narration, Plan, Write};
+use crate::action::{OutcomeEvents, Plan, Write};
 use crate::controllers::replicaset;
 use crate::object;
 use crate::reason::Reason;
@@ -112,13 +112,13 @@ fn pause_s(failures: i32) -> i64 {
 
 /// Deletes pods, telling of each.
 pub(super) fn deletions(job: &Job, pods: &[&Pod]) -> Vec<Write> {
-    let narration = Narration {
+    let outcome_events = OutcomeEvents {
         regarding: object::reference(job),
         done: ("SuccessfulDelete", "Deleted pod: "),
         failed: ("FailedDelete", "Error deleting: "),
     };
     let some = pods.iter().take(BURST_PODS_MAX);
-    some.map(|pod| Write::delete(*pod).narrated(narration.clone())).collect()
+    some.map(|pod| Write::delete(*pod).with_events(outcome_events.clone())).collect()
 }
 
 /// Active pods whose index is done, taken twice or out of range.
@@ -170,7 +170,7 @@ fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, failures: Option<i32>
         let annotations = pod.metadata.annotations.get_or_insert_default();
         annotations.insert(per_index::FAILURES.to_owned(), failures.to_string());
     }
-    Write::create(&pod).narrated(Narration {
+    Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(job),
         done: ("SuccessfulCreate", "Created pod: "),
         failed: ("FailedCreate", "Error creating: "),

@@ -57,10 +57,12 @@ impl<'a> Tally<'a> {
         let limit = per_index::limit(spec);
         let mut lost = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
         if let Some(limit) = limit {
-            lost.extend(per_index::given_up(spec, limit, pods).filter(|index| is_in_range(*index, spec)));
+            lost.extend(
+                per_index::failed_indexes(spec, limit, pods).filter(|index| is_in_range(*index, spec)),
+            );
             lost.retain(|index| !done.contains(index));
         }
-        let counts_indexes = limit.is_some() && outcome::standing(status).is_none();
+        let counts_indexes = limit.is_some() && outcome::recorded(status).is_none();
         let mut tally = Tally {
             active: Vec::new(),
             terminating: 0,

@@ -12,7 +12,7 @@ use crate::reason::Reason;
 use crate::storage::claim::{
     class_of, has_chosen_class, is_meant, phase, selected_node, volume_of, waits_for_pod,
 };
-use crate::storage::matching::{best, check, is_promised, promised};
+use crate::storage::matching::{best, check, is_promised, with_claim_ref};
 use crate::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, PROVISIONER_BETA, SELECTED_NODE, local_path,
 };
@@ -46,7 +46,7 @@ fn keep(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
             }
         }
         None => {
-            plan.write(Write::update(&promised(volume, claim)));
+            plan.write(Write::update(&with_claim_ref(volume, claim)));
             settle(volume, claim, plan);
         }
         Some(_) => {
@@ -85,18 +85,18 @@ fn seek(view: &ClaimView, plan: &mut Plan) {
         return match &view.waiting_pod {
             Some(pod) => {
                 let message = format!("waiting for pod {pod} to be scheduled");
-                tell(claim, "WaitForPodScheduled", message, plan);
+                record_event(claim, "WaitForPodScheduled", message, plan);
             }
             None => {
                 let message = "waiting for first consumer to be created before binding";
-                tell(claim, "WaitForFirstConsumer", message, plan);
+                record_event(claim, "WaitForFirstConsumer", message, plan);
             }
         };
     }
     match (&view.class, class_of(claim)) {
         (_, "") => {
             let message = "no persistent volumes available for this claim and no storage class is set";
-            tell(claim, "FailedBinding", message, plan);
+            record_event(claim, "FailedBinding", message, plan);
         }
         (None, name) => {
             let message = format!("storageclass.storage.k8s.io \"{name}\" not found");
@@ -136,7 +136,7 @@ fn named<'a>(view: &'a ClaimView, name: &str) -> Option<&'a PersistentVolume> {
 fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut Plan) {
     let known = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if known.is_none_or(|known| known.uid != claim.metadata.uid) {
-        plan.write(Write::update(&promised(volume, claim)));
+        plan.write(Write::update(&with_claim_ref(volume, claim)));
     }
     plan.write(Write::update(&bound(claim, volume)));
     settle(volume, claim, plan);
@@ -180,7 +180,7 @@ fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
         Ok(volume) => {
             plan.write(Write::create(&volume));
             let message = format!("Successfully provisioned volume {}", object::name(&volume.metadata));
-            tell(claim, "ProvisioningSucceeded", message, plan);
+            record_event(claim, "ProvisioningSucceeded", message, plan);
             plan.write(Write::update(&bound(claim, &volume)));
             settle(&volume, claim, plan);
         }
@@ -225,10 +225,10 @@ fn ask_provisioner(claim: &PersistentVolumeClaim, provisioner: &str, plan: &mut 
          by the system administrator. If volume creation is delayed, please verify that the provisioner is \
          running and correctly registered."
     );
-    tell(claim, "ExternalProvisioning", message, plan);
+    record_event(claim, "ExternalProvisioning", message, plan);
 }
 
-pub(super) fn tell(
+pub(super) fn record_event(
     claim: &PersistentVolumeClaim,
     reason: &'static str,
     message: impl Into<String>,

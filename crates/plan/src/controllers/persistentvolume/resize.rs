@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Persis
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-use super::claim::{tell, warn};
+use super::claim::{record_event, warn};
 use super::{ClaimView, status_patch};
 use crate::action::{Plan, Write};
 use crate::object;
@@ -45,7 +45,7 @@ pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, 
         begin(claim, volume, now, plan);
     }
     plan.write(finished(claim));
-    tell(claim, "VolumeResizeSuccessful", "Resize volume succeeded", plan);
+    record_event(claim, "VolumeResizeSuccessful", "Resize volume succeeded", plan);
 }
 
 /// Tells that the volume grows, and has it grow.
@@ -59,7 +59,7 @@ fn begin(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: Timestam
         }),
     ));
     let message = format!("External resizer is resizing volume {}", object::name(&volume.metadata));
-    tell(claim, "Resizing", message, plan);
+    record_event(claim, "Resizing", message, plan);
     let capacity = json!({
         "metadata": { "uid": volume.metadata.uid },
         "spec": { "capacity": { "storage": requested(claim) } },

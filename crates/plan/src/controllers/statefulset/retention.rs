@@ -11,7 +11,7 @@ use crate::action::{Plan, Write};
 use crate::object;
 
 /// Gives every claim of the set's pods the owner that the policy says.
-pub(super) fn settle(
+pub(super) fn update_claim_owners(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     pods: &[&Pod],

@@ -5,7 +5,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpe
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Claims, identity, retention, revision_of};
-use crate::action::{Narration, Plan, Severity, Write};
+use crate::action::{OutcomeEvents, Plan, Severity, Write};
 use crate::autonomy::is_pod_away;
 use crate::controllers::history;
 use crate::object;
@@ -217,7 +217,7 @@ impl Rollout<'_> {
         let template = history::template_of(revision).unwrap_or_else(|| self.spec.template.clone());
         let name = object::name(&revision.metadata);
         let pod = identity::pod(self.set, self.spec, &template, name, ordinal);
-        work.push(Write::create(&pod).narrated(Narration {
+        work.push(Write::create(&pod).with_events(OutcomeEvents {
             regarding: object::reference(self.set),
             done: ("SuccessfulCreate", "created Pod "),
             failed: ("FailedCreate", "error creating Pod: "),
@@ -242,7 +242,7 @@ impl Rollout<'_> {
     }
 
     fn delete(&self, pod: &Pod) -> Write {
-        Write::delete(pod).narrated(Narration {
+        Write::delete(pod).with_events(OutcomeEvents {
             regarding: object::reference(self.set),
             done: ("SuccessfulDelete", "deleted Pod "),
             failed: ("FailedDelete", "error deleting Pod: "),

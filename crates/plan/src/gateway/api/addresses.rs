@@ -31,7 +31,7 @@ impl<'a> Assignments<'a> {
                 asking.push((gateway, range, kept));
             }
         }
-        asking.sort_by_key(|(gateway, ..)| gateway.seniority());
+        asking.sort_by_key(|(gateway, ..)| gateway.conflict_rank());
         // A node's address is that of all Gateways without one of their own.
         let mut taken = HashSet::new();
         let mut take = |address: &IpAddr| taken.insert(*address) && !lookup.is_node_address(*address);

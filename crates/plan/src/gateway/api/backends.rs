@@ -85,7 +85,7 @@ impl<'a> Policies<'a> {
             .iter()
             .map(|object| ResolvedPolicy { object, ancestors: BTreeMap::new() })
             .collect();
-        all.sort_by_key(|policy| policy.object.seniority());
+        all.sort_by_key(|policy| policy.object.conflict_rank());
         let mut by_service: HashMap<_, Vec<_>> = HashMap::new();
         for (index, object) in all.iter().map(|policy| policy.object).enumerate() {
             for target in object.spec.target_refs.iter().filter(|target| target.is("", "Service")) {

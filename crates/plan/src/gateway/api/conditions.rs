@@ -18,7 +18,7 @@ impl Fault {
 
 /// A condition that is true unless there is a fault. The reason of a true one is its type, as the specification
 /// has it for `Accepted`, `Programmed` and `ResolvedRefs`.
-pub(super) fn unless(type_: &str, fault: Option<&Fault>) -> Value {
+pub(super) fn true_unless(type_: &str, fault: Option<&Fault>) -> Value {
     match fault {
         None => condition(type_, true, type_, ""),
         Some(fault) => condition(type_, false, fault.reason, &fault.message),
@@ -26,7 +26,7 @@ pub(super) fn unless(type_: &str, fault: Option<&Fault>) -> Value {
 }
 
 /// A condition that is true because of a fault, such as `Conflicted`.
-pub(super) fn because(type_: &str, fault: &Fault) -> Value {
+pub(super) fn true_because(type_: &str, fault: &Fault) -> Value {
     condition(type_, true, fault.reason, &fault.message)
 }
 

@@ -69,7 +69,7 @@ pub fn writes(existing: &[ObjectMeta]) -> impl Iterator<Item = Write> + Send {
         let schema = schema::parse(include_str!("definitions.txt"), definition.kind);
         let (kind, mut object) = (Kind::of::<CustomResourceDefinition>(), definition.object(schema));
         Some(match old {
-            None => Write::Create { kind, namespace: None, object, narration: None },
+            None => Write::Create { kind, namespace: None, object, outcome_events: None },
             Some(old) => {
                 object["metadata"]["resourceVersion"] = json!(old.resource_version);
                 let target = Target { kind, namespace: None, name: definition.name() };
@@ -87,7 +87,7 @@ pub fn create_class() -> Write {
         "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": { "name": CLASS },
         "spec": { "controllerName": CONTROLLER, "description": "The gateway that runs on each node" },
     });
-    Write::Create { kind, namespace: None, object, narration: None }
+    Write::Create { kind, namespace: None, object, outcome_events: None }
 }
 
 fn is_ours_and_older(definition: &ObjectMeta) -> bool {

@@ -61,7 +61,7 @@ impl<S> Object<S> {
     }
 
     /// Of two objects that conflict, the one with the lesser value wins.
-    pub(crate) fn seniority(&self) -> (Option<&Time>, &str, &str) {
+    pub(crate) fn conflict_rank(&self) -> (Option<&Time>, &str, &str) {
         (self.metadata.creation_timestamp.as_ref(), self.namespace(), self.name())
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
         parents.push(parent);
     }
     parents.sort_by_key(|parent| {
-        let (gateway, set) = (parent.gateway.seniority(), parent.set.map(|set| set.seniority()));
+        let (gateway, set) = (parent.gateway.conflict_rank(), parent.set.map(|set| set.conflict_rank()));
         (gateway.0.max(set.and_then(|set| set.0)), gateway, set)
     });
     parents

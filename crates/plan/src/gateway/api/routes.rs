@@ -53,7 +53,7 @@ pub(super) fn collect(objects: &Objects) -> Vec<ResolvedRoute<'_>> {
     let grpc = objects.grpc_routes.iter().map(|route| ResolvedRoute::new(&**route));
     let tls = objects.tls_routes.iter().map(|route| ResolvedRoute::new(&**route));
     let mut routes: Vec<_> = http.chain(grpc).chain(tls).collect();
-    routes.sort_by_key(|route| route.object.seniority());
+    routes.sort_by_key(|route| route.object.conflict_rank());
     routes
 }
 

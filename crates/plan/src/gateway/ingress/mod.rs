@@ -73,7 +73,7 @@ pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
 }
 
 /// Of two Ingresses that claim the same, the lesser one has it: the older, then the first by name.
-pub fn seniority(ingress: &Ingress) -> impl Ord {
+pub fn conflict_rank(ingress: &Ingress) -> impl Ord {
     let meta = &ingress.metadata;
     (meta.creation_timestamp.as_ref().map(|time| time.0), &meta.namespace, &meta.name)
 }
@@ -82,7 +82,7 @@ pub fn seniority(ingress: &Ingress) -> impl Ord {
 pub fn table(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], services: Services<'_>) -> Table {
     let mut served: Vec<&Ingress> =
         ingresses.iter().map(|it| &**it).filter(|it| is_served(it, classes)).collect();
-    served.sort_by_key(|ingress| seniority(ingress));
+    served.sort_by_key(|ingress| conflict_rank(ingress));
     let (mut table, mut default_routes) = (Table::default(), Vec::new());
     for ingress in served {
         let translation = translate(ingress, services);

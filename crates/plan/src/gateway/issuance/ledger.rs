@@ -48,7 +48,7 @@ struct Entry {
 
 /// Why an order has to wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hold {
+pub struct OrderDelay {
     /// Until when.
     pub until: Timestamp,
     /// What there have been too many of.
@@ -58,7 +58,7 @@ pub struct Hold {
 impl Ledger {
     /// What keeps these hosts from being ordered now; of several things, the one that lasts longest.
     #[must_use]
-    pub fn hold(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<Hold> {
+    pub fn hold(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<OrderDelay> {
         let is_full = self.to_json().len() > LEDGER_BYTES_MAX;
         let mut holds = vec![
             self.0.first().filter(|_| is_full).map(|oldest| (oldest.at + WEEK_S, "orders this week")),
@@ -79,7 +79,7 @@ impl Ledger {
         }
         let (until, cause) =
             holds.into_iter().flatten().max().filter(|(until, _)| *until > now.as_second())?;
-        Some(Hold { until: Timestamp::from_second(until).unwrap_or(Timestamp::MAX), cause })
+        Some(OrderDelay { until: Timestamp::from_second(until).unwrap_or(Timestamp::MAX), cause })
     }
 
     /// Records an order that is about to be placed, and forgets those that no longer count. Answers how many for

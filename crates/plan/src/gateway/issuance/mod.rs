@@ -20,7 +20,7 @@ use super::copies::{AUTHORITIES, CERTIFICATE, PRIVATE_KEY};
 use super::ingress;
 use crate::action::Write;
 use crate::object::{self, annotation};
-pub use ledger::{Hold, Ledger};
+pub use ledger::{Ledger, OrderDelay};
 
 /// On an Ingress or a Gateway: `acme` or `cluster`.
 pub const ISSUER: &str = "gateway.coracle.dev/issuer";
@@ -72,7 +72,7 @@ pub struct Request {
 }
 
 /// What a Secret's certificate says: its hosts, when it begins and when it ends.
-pub type Inspected = (Vec<String>, Timestamp, Timestamp);
+pub type CertificateInfo = (Vec<String>, Timestamp, Timestamp);
 
 /// What to do about a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -173,7 +173,7 @@ impl Request {
         &self,
         authority: Option<Authority<'_>>,
         secret: Option<&Secret>,
-        inspect: fn(&[u8]) -> Option<Inspected>,
+        inspect: fn(&[u8]) -> Option<CertificateInfo>,
         now: Timestamp,
     ) -> Decision {
         let authority = match self.check(authority) {

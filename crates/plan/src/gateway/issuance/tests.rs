@@ -30,7 +30,7 @@ fn request(names: &str) -> Request {
 }
 
 /// A certificate is the list of its hosts, and is valid for the first 90 days.
-fn inspect(chain: &[u8]) -> Option<Inspected> {
+fn inspect(chain: &[u8]) -> Option<CertificateInfo> {
     Some((hosts(str::from_utf8(chain).ok()?).into_iter().collect(), at(0), at(90 * DAY_S)))
 }
 

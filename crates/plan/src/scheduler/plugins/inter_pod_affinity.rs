@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
 use super::stretch;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, PreScore,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, PreScore,
     PreScored, Rejection, Score,
 };
 use crate::scheduler::node_info::NodeInfo;
@@ -54,8 +54,8 @@ impl Plugin for InterPodAffinity {
         points.score.push((self, WEIGHT));
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::NODE_LABELS | Interest::POD_CAME | Interest::POD_LEFT
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::NODE_LABELS | EventMask::POD_CAME | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -127,7 +127,7 @@ impl Around {
         });
         let liked = wishes.map(|(term, weight)| (of_term(term), weight));
         Self {
-            repelled: cluster.repelling(pod),
+            repelled: cluster.anti_affinity_counts(pod),
             avoided: pod.anti_affinity().iter().map(of_term).collect(),
             wanted: near(pod).iter().map(|term| locate(all_near.clone(), term)).collect(),
             is_own_kind: all_near.iter().all(|selector| cluster.selects(selector, pod)),

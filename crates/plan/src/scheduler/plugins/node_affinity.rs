@@ -9,7 +9,7 @@ use super::normalize;
 use crate::node_selector::{matches_required, matches_term, named_nodes};
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, PreScore,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, PreScore,
     PreScored, Rejection, Score,
 };
 use crate::scheduler::node_info::NodeInfo;
@@ -35,8 +35,8 @@ impl Plugin for NodeAffinity {
         points.score.push((self, WEIGHT));
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::NODE_LABELS
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::NODE_LABELS
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

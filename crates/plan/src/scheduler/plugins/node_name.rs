@@ -2,7 +2,7 @@
 //! that come with a node are not the scheduler's, so this only guards against mistakes.
 
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, Rejection,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, Rejection,
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
@@ -22,8 +22,8 @@ impl Plugin for NodeName {
         points.filter.push(self);
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, Rejection,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, Rejection,
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
@@ -23,8 +23,8 @@ impl Plugin for NodePorts {
         points.filter.push(self);
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::POD_LEFT
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, Rejection, SCORE_MAX, Score,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, Rejection, SCORE_MAX, Score,
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
@@ -28,8 +28,8 @@ impl Plugin for NodeResourcesFit {
         points.score.push((self, WEIGHT));
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::NODE_ALLOCATABLE | Interest::POD_LEFT
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::NODE_ALLOCATABLE | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

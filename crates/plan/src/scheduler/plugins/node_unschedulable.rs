@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::Taint;
 
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, Rejection,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, Rejection,
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
@@ -26,8 +26,8 @@ impl Plugin for NodeUnschedulable {
         points.filter.push(self);
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::NODE_TAINTS
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::NODE_TAINTS
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -10,7 +10,7 @@ use super::stretch;
 use crate::object::selects;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, PreScore,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, PreScore,
     PreScored, Rejection, Score,
 };
 use crate::scheduler::node_info::NodeInfo;
@@ -50,12 +50,12 @@ impl Plugin for PodTopologySpread {
         points.score.push((self, WEIGHT));
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED
-            | Interest::NODE_LABELS
-            | Interest::NODE_TAINTS
-            | Interest::POD_CAME
-            | Interest::POD_LEFT
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED
+            | EventMask::NODE_LABELS
+            | EventMask::NODE_TAINTS
+            | EventMask::POD_CAME
+            | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

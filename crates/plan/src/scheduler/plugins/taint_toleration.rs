@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Taint;
 use super::normalize;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreScore, PreScored, Rejection,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreScore, PreScored, Rejection,
     Score,
 };
 use crate::scheduler::node_info::NodeInfo;
@@ -31,8 +31,8 @@ impl Plugin for TaintToleration {
         points.score.push((self, WEIGHT));
     }
 
-    fn interest(&self) -> Interest {
-        Interest::NODE_ADDED | Interest::NODE_TAINTS
+    fn interest(&self) -> EventMask {
+        EventMask::NODE_ADDED | EventMask::NODE_TAINTS
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -13,7 +13,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use crate::object;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    Action, ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreBind, PreFilter,
+    Action, ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreBind, PreFilter,
     PreFiltered, Rejection,
 };
 use crate::scheduler::node_info::NodeInfo;
@@ -23,7 +23,7 @@ use crate::storage::claim::{
     waits_for_pod,
 };
 use crate::storage::local_path;
-use crate::storage::matching::{is_candidate, is_promised, is_reachable, promised};
+use crate::storage::matching::{is_candidate, is_promised, is_reachable, with_claim_ref};
 
 const NAME: &str = "VolumeBinding";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
@@ -76,8 +76,8 @@ impl Plugin for VolumeBinding {
         points.pre_bind.push(self);
     }
 
-    fn interest(&self) -> Interest {
-        Interest::STORAGE | Interest::NODE_ADDED | Interest::NODE_LABELS
+    fn interest(&self) -> EventMask {
+        EventMask::STORAGE | EventMask::NODE_ADDED | EventMask::NODE_LABELS
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -220,7 +220,7 @@ impl PreBind for VolumeBinding {
             actions.push(match one {
                 VolumeSource::Volume(claim, volume) => Action::PromiseVolume {
                     name: object::name(&volume.metadata).to_owned(),
-                    volume: serde_json::to_value(promised(volume, claim)).unwrap_or_default(),
+                    volume: serde_json::to_value(with_claim_ref(volume, claim)).unwrap_or_default(),
                 },
                 VolumeSource::Provisioner(claim) => Action::SelectNode {
                     namespace: pod.namespace().to_owned(),
@@ -320,10 +320,10 @@ mod tests {
         };
         assert_eq!(volume["spec"]["claimRef"]["uid"], "uid-c");
         let uid: crate::scheduler::pod_info::Uid = "other".into();
-        bench.0.storage_mut().promise(&uid, &actions);
+        bench.0.storage_mut().assume_bindings(&uid, &actions);
         let told = bench.run().unwrap_err();
         assert!(told.contains("2 node(s) didn't find available persistent volumes to bind"), "{told}");
-        bench.0.storage_mut().settle(&uid);
+        bench.0.storage_mut().forget_assumed(&uid);
         assert!(bench.run().is_ok());
     }
 

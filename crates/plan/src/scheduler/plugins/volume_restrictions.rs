@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
-    ClusterEvent, CycleState, ExtensionPoints, Filter, Interest, Plugin, PreFilter, PreFiltered, Rejection,
+    ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, Rejection,
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
@@ -30,8 +30,8 @@ impl Plugin for VolumeRestrictions {
         points.filter.push(self);
     }
 
-    fn interest(&self) -> Interest {
-        Interest::POD_LEFT
+    fn interest(&self) -> EventMask {
+        EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use super::channel::{LINGER_MAX, Output, Piece, queue};
+use super::channel::{ChannelChunk, LINGER_MAX, Output, queue};
 use crate::stdio::Pipe;
 use frame::{Control, Head};
 pub(super) use headers::Headers;
@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(super) struct Streams {
     opened: mpsc::Receiver<Stream>,
-    _pieces: mpsc::Sender<Piece>,
+    _pieces: mpsc::Sender<ChannelChunk>,
 }
 
 impl Streams {
@@ -67,7 +67,7 @@ impl Drop for Stream {
 
 /// Why a connection ended before its time.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum ConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -82,7 +82,7 @@ pub(super) enum Broken {
 /// the last words of a command it takes every command for a success.
 pub(super) fn serve<T: AsyncRead + AsyncWrite + Send + 'static>(
     io: T,
-) -> (Streams, impl Future<Output = Result<(), Broken>> + Send) {
+) -> (Streams, impl Future<Output = Result<(), ConnectionError>> + Send) {
     let (opened, streams) = mpsc::channel(QUEUE_MAX);
     let (answer, answers) = mpsc::channel(QUEUE_MAX);
     let (pieces, queued) = queue();
@@ -105,19 +105,19 @@ struct Reader<R> {
     from: R,
     opened: mpsc::Sender<Stream>,
     answer: mpsc::Sender<Control>,
-    pieces: mpsc::WeakSender<Piece>,
+    pieces: mpsc::WeakSender<ChannelChunk>,
     inputs: HashMap<u32, Pipe>,
     blocks: headers::Reader,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    async fn run(mut self) -> Result<(), Broken> {
+    async fn run(mut self) -> Result<(), ConnectionError> {
         let outcome = self.frames().await;
         self.inputs.values().for_each(Pipe::finish);
         outcome
     }
 
-    async fn frames(&mut self) -> Result<(), Broken> {
+    async fn frames(&mut self) -> Result<(), ConnectionError> {
         loop {
             let mut head = [0; frame::HEAD_BYTES];
             match self.from.read_exact(&mut head).await {
@@ -140,7 +140,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// Content of a stream, however long; of one that is unknown or not read any more it is dropped.
-    async fn data(&mut self, stream: u32, is_last: bool, mut length: usize) -> Result<(), Broken> {
+    async fn data(&mut self, stream: u32, is_last: bool, mut length: usize) -> Result<(), ConnectionError> {
         let input = self.inputs.get(&stream).cloned();
         while length > 0 {
             let mut piece = BytesMut::zeroed(length.min(PIECE_BYTES));
@@ -157,7 +157,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// False when the connection is over.
-    async fn control(&mut self, control: Control) -> Result<bool, Broken> {
+    async fn control(&mut self, control: Control) -> Result<bool, ConnectionError> {
         match control {
             Control::Open { stream, is_last, block } => {
                 // Read in any case: later blocks build on it.
@@ -181,7 +181,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     async fn open(&mut self, id: u32, is_last: bool, headers: Headers) -> bool {
         // Those whose reader has gone count no more.
-        self.inputs.retain(|_, input| input.room().is_ok());
+        self.inputs.retain(|_, input| input.writable_bytes().is_ok());
         let is_wanted = !self.opened.is_closed() && self.inputs.len() < STREAMS_MAX;
         let pieces = self.pieces.upgrade().filter(|_| is_wanted && !self.inputs.contains_key(&id));
         let Some(pieces) = pieces else {
@@ -203,7 +203,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 async fn write<W: AsyncWrite + Unpin>(
     to: &mut W,
     mut answers: mpsc::Receiver<Control>,
-    mut pieces: mpsc::Receiver<Piece>,
+    mut pieces: mpsc::Receiver<ChannelChunk>,
 ) -> io::Result<()> {
     let mut blocks = headers::Writer::new();
     let mut frame = Vec::with_capacity(PIECE_BYTES + frame::HEAD_BYTES);
@@ -213,7 +213,7 @@ async fn write<W: AsyncWrite + Unpin>(
             biased;
             Some(control) = answers.recv() => control.write(&mut blocks, &mut frame),
             piece = pieces.recv() => match piece {
-                Some(Piece { channel, bytes, is_last }) => frame::data(channel, &bytes, is_last, &mut frame),
+                Some(ChannelChunk { channel, bytes, is_last }) => frame::data(channel, &bytes, is_last, &mut frame),
                 None => return Ok(()),
             },
         }

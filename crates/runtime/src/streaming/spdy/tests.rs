@@ -37,7 +37,8 @@ impl Client {
     }
 }
 
-pub(in crate::streaming) fn connect() -> (Client, Streams, tokio::task::JoinHandle<Result<(), Broken>>) {
+pub(in crate::streaming) fn connect()
+-> (Client, Streams, tokio::task::JoinHandle<Result<(), ConnectionError>>) {
     let (near, far) = tokio::io::duplex(256);
     let (streams, work) = serve(far);
     (Client { io: near, blocks: headers::Writer::new() }, streams, tokio::spawn(work))
@@ -103,7 +104,7 @@ async fn broken_frames_end_the_connection() {
     for bytes in [&[0x80, 3, 0, 1, 0, 255, 255, 255][..], &[0x80, 3, 0, 6, 0, 0, 0, 1, 0]] {
         let (mut client, streams, work) = connect();
         client.io.write_all(bytes).await.unwrap();
-        assert!(matches!(work.await.unwrap(), Err(Broken::Frame(_))));
+        assert!(matches!(work.await.unwrap(), Err(ConnectionError::Frame(_))));
         drop(streams);
     }
 }

@@ -98,7 +98,7 @@ const BINDINGS: &[Binding] = &[
 ];
 
 /// Everything, ready to be written.
-pub(super) fn wanted() -> Vec<RequiredObject> {
+pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (namespace, name, text) in ROLES {
         let mut value = cluster_role(name, None, &rules(text));

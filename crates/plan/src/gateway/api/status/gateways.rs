@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::patch::StatusPatch;
 use crate::action::Kind;
 use crate::gateway::api::addresses::published;
-use crate::gateway::api::conditions::{Fault, because, condition, unless};
+use crate::gateway::api::conditions::{Fault, condition, true_because, true_unless};
 use crate::gateway::api::hosts;
 use crate::gateway::api::listeners::ResolvedListener;
 use crate::gateway::api::objects::{GROUP, Gateway, ListenerSet};
@@ -43,11 +43,11 @@ pub(super) fn of_parent(
             "ListenersNotValid",
             &format!("Listener {} is not valid", it.spec.name),
         ),
-        None => unless("Accepted", refusal.as_ref()),
+        None => true_unless("Accepted", refusal.as_ref()),
     };
     let pending = own.iter().filter(|it| it.is_served()).find_map(|it| closed_port(it, parent, nodes));
     if let Some(set) = parent.set {
-        let conditions = [accepted, unless("Programmed", refusal.or(pending).as_ref())];
+        let conditions = [accepted, true_unless("Programmed", refusal.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
         return StatusPatch::of_owned(Kind::of::<ListenerSet>(), set, status);
     }
@@ -55,7 +55,7 @@ pub(super) fn of_parent(
     let unprogrammed =
         refusal.map(|it| Fault { reason: "Invalid", ..it }).or(addresses.clone().err()).or(pending);
     let mut conditions =
-        vec![accepted, unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
+        vec![accepted, true_unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
     // When a mistake is put right, no Gateway must get another's address.
     let addresses = if parent.keeps_published { Ok(published(parent.gateway).collect()) } else { addresses };
@@ -84,12 +84,12 @@ fn of_listener(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode
     let unprogrammed =
         unprogrammed.map(|it| if listener.is_served() { Fault { reason: "Pending", ..it } } else { it });
     let mut conditions = vec![
-        unless("Accepted", refusal.as_ref()),
-        unless("Programmed", unprogrammed.as_ref()),
-        unless("ResolvedRefs", listener.unresolved.as_ref()),
+        true_unless("Accepted", refusal.as_ref()),
+        true_unless("Programmed", unprogrammed.as_ref()),
+        true_unless("ResolvedRefs", listener.unresolved.as_ref()),
         conflict.map_or_else(
             || condition("Conflicted", false, "NoConflicts", ""),
-            |it| because("Conflicted", it),
+            |it| true_because("Conflicted", it),
         ),
     ];
     conditions.extend(overlap(translation, listener));
@@ -149,7 +149,7 @@ fn resolved_refs(parent: &Parent<'_>, listeners: &[&ResolvedListener<'_>]) -> Va
     let of_listener = listeners.iter().find(|it| it.unresolved.is_some()).map(|it| {
         Fault::new("ListenersNotResolved", format!("Listener {} has an invalid reference", it.spec.name))
     });
-    unless("ResolvedRefs", parent.client_certificate.as_ref().err().or(of_listener.as_ref()))
+    true_unless("ResolvedRefs", parent.client_certificate.as_ref().err().or(of_listener.as_ref()))
 }
 
 fn insecure_mode(gateway: &Gateway) -> Option<Value> {

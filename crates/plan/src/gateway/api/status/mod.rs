@@ -6,7 +6,7 @@ mod patch;
 
 use serde_json::{Value, json};
 
-use super::conditions::{because, unless};
+use super::conditions::{true_because, true_unless};
 use super::objects::{BackendTlsPolicy, GROUP, GatewayClass};
 use super::parents::class_refusal;
 use super::routes::Attachment;
@@ -39,7 +39,7 @@ const ANCESTORS_MAX: usize = 16;
 #[must_use]
 pub fn of_class(class: &GatewayClass) -> Option<StatusPatch> {
     let features: Vec<_> = FEATURES.split(' ').map(|name| json!({ "name": name })).collect();
-    let status = json!({ "conditions": [unless("Accepted", class_refusal(class).as_ref())], "supportedFeatures": features });
+    let status = json!({ "conditions": [true_unless("Accepted", class_refusal(class).as_ref())], "supportedFeatures": features });
     StatusPatch::of_owned(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
 }
 
@@ -57,8 +57,8 @@ pub fn of_objects(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<S
                 "ancestorRef": { "group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name },
                 "controllerName": CONTROLLER,
                 "conditions": [
-                    unless("Accepted", ancestor.refusal.as_ref()),
-                    unless("ResolvedRefs", ancestor.unresolved.as_ref()),
+                    true_unless("Accepted", ancestor.refusal.as_ref()),
+                    true_unless("ResolvedRefs", ancestor.unresolved.as_ref()),
                 ],
             })
         });
@@ -70,9 +70,11 @@ pub fn of_objects(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<S
 
 fn parent_entry(attachment: &Attachment<'_>) -> Value {
     let Attachment { reference, listeners, rules } = attachment;
-    let mut conditions =
-        vec![unless("Accepted", listeners.as_ref().err()), unless("ResolvedRefs", rules.unresolved.as_ref())];
+    let mut conditions = vec![
+        true_unless("Accepted", listeners.as_ref().err()),
+        true_unless("ResolvedRefs", rules.unresolved.as_ref()),
+    ];
     let dropped = rules.dropped.as_ref().filter(|_| listeners.is_ok());
-    conditions.extend(dropped.map(|fault| because("PartiallyInvalid", fault)));
+    conditions.extend(dropped.map(|fault| true_because("PartiallyInvalid", fault)));
     json!({ "parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions })
 }

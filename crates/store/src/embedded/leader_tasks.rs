@@ -94,7 +94,7 @@ pub(crate) async fn catch_up(store: Arc<Store>, mut watcher: Watcher, mut from: 
 
 /// What the leader does by itself: ends leases that ran out, checkpoints the others, and
 /// tells quiet watches how far they are.
-pub(crate) struct Duties {
+pub(crate) struct LeaderTasks {
     raft: RaftHandle,
     store: Arc<Store>,
     lessor: Arc<Lessor>,
@@ -103,7 +103,7 @@ pub(crate) struct Duties {
     next_progress: Duration,
 }
 
-impl Duties {
+impl LeaderTasks {
     pub(crate) fn new(
         raft: &RaftHandle,
         store: &Arc<Store>,

@@ -1,7 +1,7 @@
 //! What `authorizer` answers in expressions: the same as requests are told.
 //!
 //! An expression runs in one go and cannot wait. What only the webhook may allow is refused for the time
-//! being and kept as a question; once [`Rights::ask`] has its answer, the expression runs again and is told.
+//! being and kept as a question; once [`CelAuthorizer::query_webhook`] has its answer, the expression runs again and is told.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -14,42 +14,42 @@ use parking_lot::Mutex;
 use crate::authorization::{Authorizer, Opinion, Selection};
 
 /// What the user of a request, or a ServiceAccount, may do.
-pub(super) struct Rights {
+pub(super) struct CelAuthorizer {
     authorizer: Authorizer,
     user: UserInfo,
-    heard: Mutex<Heard>,
+    decisions: Mutex<WebhookDecisions>,
 }
 
 /// What the webhook was asked, and is to be.
 #[derive(Default)]
-struct Heard {
+struct WebhookDecisions {
     answers: HashMap<Question, Decision>,
     next: Option<Question>,
 }
 
-impl Rights {
+impl CelAuthorizer {
     pub(super) fn new(authorizer: Authorizer, user: UserInfo) -> Self {
-        Self { authorizer, user, heard: Mutex::default() }
+        Self { authorizer, user, decisions: Mutex::default() }
     }
 
     /// The first question of the last evaluation that is for the webhook and that it was not asked.
     pub(super) fn unanswered(&self) -> Option<Question> {
-        self.heard.lock().next.take()
+        self.decisions.lock().next.take()
     }
 
     /// Has the webhook answer.
-    pub(super) async fn ask(&self, question: Question) {
+    pub(super) async fn query_webhook(&self, question: Question) {
         let Some(reviewer) = self.authorizer.reviewer() else { return };
         let who = self.subject(&question);
         // Expressions name no version.
-        let answer = reviewer.ask(&who, &attributes(&who, &question), selection(&question), "*").await;
+        let answer = reviewer.authorize(&who, &attributes(&who, &question), selection(&question), "*").await;
         let answer = match answer {
             Ok(opinion) => {
                 Decision { is_allowed: opinion.is_allowed, reason: opinion.reason, ..Decision::default() }
             }
             Err(error) => Decision { error: error.to_string(), ..Decision::default() },
         };
-        self.heard.lock().answers.insert(question, answer);
+        self.decisions.lock().answers.insert(question, answer);
     }
 
     /// Who is asked about.
@@ -60,7 +60,7 @@ impl Rights {
     }
 }
 
-impl Authority for Rights {
+impl Authority for CelAuthorizer {
     fn decide(&self, question: &Question) -> Decision {
         let who = self.subject(question);
         let Opinion { is_allowed, reason } =
@@ -69,8 +69,8 @@ impl Authority for Rights {
         if is_allowed || self.authorizer.reviewer().is_none() {
             return decision;
         }
-        let mut heard = self.heard.lock();
-        match heard.answers.get(question).cloned() {
+        let mut decisions = self.decisions.lock();
+        match decisions.answers.get(question).cloned() {
             Some(answer) if answer.is_allowed => return answer,
             Some(answer) => {
                 let reasons = [decision.reason, answer.reason];
@@ -78,7 +78,7 @@ impl Authority for Rights {
                 (decision.reason, decision.error) = (given.join("\n"), answer.error);
             }
             None => {
-                heard.next.get_or_insert_with(|| question.clone());
+                decisions.next.get_or_insert_with(|| question.clone());
             }
         }
         decision
@@ -121,14 +121,15 @@ mod tests {
         };
         let mut index = Index::new();
         index.set_role(None, "system:node", vec![pods]);
-        let rights = Rights::new(Authorizer::with(index), UserInfo::new("system:node:a", ["system:nodes"]));
+        let cel_authorizer =
+            CelAuthorizer::new(Authorizer::with(index), UserInfo::new("system:node:a", ["system:nodes"]));
         let list = |selector: &str| {
             let question = Question { resource: "pods".into(), verb: "list".into(), ..Question::default() };
-            rights.decide(&Question { field_selector: selector.into(), ..question })
+            cel_authorizer.decide(&Question { field_selector: selector.into(), ..question })
         };
         assert!(list("spec.nodeName=a").is_allowed);
         let refused = list("spec.nodeName=b");
         assert_eq!(refused.reason, "can only list/watch pods with spec.nodeName field selector");
-        assert!(!refused.is_allowed && rights.unanswered().is_none());
+        assert!(!refused.is_allowed && cel_authorizer.unanswered().is_none());
     }
 }

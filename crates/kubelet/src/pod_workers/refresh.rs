@@ -12,7 +12,7 @@ use crate::pods::{PodEntry, RuntimePod};
 use crate::termination_message;
 
 /// Looks at whatever is known to be out of date.
-pub(super) async fn look(
+pub(super) async fn refresh(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,

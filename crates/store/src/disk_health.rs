@@ -26,7 +26,7 @@ const GIVE_UP_CHECK: Duration = Duration::from_millis(20);
 
 /// Shared by everything that writes to the same disk; clones are the same.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trouble(Arc<Inner>);
+pub(crate) struct DiskHealth(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -37,13 +37,13 @@ struct Inner {
 
 /// Which file has the trouble.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Of {
+pub(crate) enum DiskFile {
     Log,
     State,
 }
 
-impl Of {
-    fn file(self) -> &'static str {
+impl DiskFile {
+    fn description(self) -> &'static str {
         match self {
             Self::Log => LOG_FILE,
             Self::State => STATE_FILE,
@@ -51,7 +51,7 @@ impl Of {
     }
 }
 
-impl Trouble {
+impl DiskHealth {
     /// Why writes are refused at the moment.
     pub(crate) fn error(&self) -> Option<Error> {
         self.0.now.read().iter().flatten().next().cloned()
@@ -67,21 +67,25 @@ impl Trouble {
         self.0.giving_up.load(Ordering::Acquire)
     }
 
-    fn note(&self, of: Of, error: Option<Error>) {
-        self.0.now.write()[of as usize] = error;
+    fn set_error(&self, file: DiskFile, error: Option<Error>) {
+        self.0.now.write()[file as usize] = error;
     }
 
     /// Writes something, again and again until the disk takes it. Blocks the thread. Fails
     /// only when the store is being closed.
-    pub(crate) fn persist<T>(&self, of: Of, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn persist<T>(
+        &self,
+        file: DiskFile,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         let (first, most) = RETRY_AFTER;
         let (mut pause, mut told) = (first, false);
         loop {
             let e = match write() {
                 Ok(done) => {
                     if told {
-                        tracing::warn!(file = of.file(), "the disk takes writes again");
-                        self.note(of, None);
+                        tracing::warn!(description = file.description(), "the disk takes writes again");
+                        self.set_error(file, None);
                     }
                     return Ok(done);
                 }
@@ -91,34 +95,34 @@ impl Trouble {
                 return Err(e);
             }
             if !told {
-                let file = of.file();
-                tracing::error!(file, error = %e, "the disk takes no writes; they are refused until it does");
+                let description = file.description();
+                tracing::error!(description, error = %e, "the disk takes no writes; they are refused until it does");
                 told = true;
             }
-            self.note(of, Some(refusal(of, &e)));
+            self.set_error(file, Some(refusal(file, &e)));
             self.pause(pause);
             pause = (pause * 2).min(most);
         }
     }
 
     /// Does some work once, for who must not wait; after an earlier failure, `recover`s
-    /// first. If the disk fails it, that [is noted](Self::is_noted), and it has to be tried
+    /// first. If the disk fails it, that [is noted](Self::has_error), and it has to be tried
     /// again later.
     pub(crate) fn attempt<T>(
         &self,
-        of: Of,
+        file: DiskFile,
         work: impl FnOnce() -> Result<T, Fault>,
         recover: impl FnOnce() -> Result<(), Fault>,
     ) -> Result<T, Fault> {
-        let recovered = if self.is_noted(of) { recover() } else { Ok(()) };
+        let recovered = if self.has_error(file) { recover() } else { Ok(()) };
         let done = recovered.and_then(|()| work());
-        self.note(of, done.as_ref().err().and_then(|fault| error(of, fault)));
+        self.set_error(file, done.as_ref().err().and_then(|fault| error(file, fault)));
         done
     }
 
     /// Whether a file has trouble that may pass.
-    pub(crate) fn is_noted(&self, of: Of) -> bool {
-        self.0.now.read()[of as usize].is_some()
+    pub(crate) fn has_error(&self, file: DiskFile) -> bool {
+        self.0.now.read()[file as usize].is_some()
     }
 
     fn pause(&self, pause: Duration) {
@@ -132,18 +136,20 @@ impl Trouble {
 }
 
 /// What a fault means to whoever wants to write, if it is the disk's and may pass.
-fn error(of: Of, fault: &Fault) -> Option<Error> {
+fn error(file: DiskFile, fault: &Fault) -> Option<Error> {
     match fault.redb() {
         redb::Error::Io(e) if e.kind() == io::ErrorKind::InvalidData => None,
-        redb::Error::Io(e) => Some(refusal(of, e)),
-        redb::Error::PreviousIo => Some(Error::Io(format!("{}: it does not open again yet", of.file()))),
+        redb::Error::Io(e) => Some(refusal(file, e)),
+        redb::Error::PreviousIo => {
+            Some(Error::Io(format!("{}: it does not open again yet", file.description())))
+        }
         _ => None,
     }
 }
 
 /// What whoever wants to write is told meanwhile.
-fn refusal(of: Of, e: &io::Error) -> Error {
-    if is_full(e) { Error::NoSpace } else { Error::Io(format!("{}: {e}", of.file())) }
+fn refusal(file: DiskFile, e: &io::Error) -> Error {
+    if is_full(e) { Error::NoSpace } else { Error::Io(format!("{}: {e}", file.description())) }
 }
 
 fn is_full(e: &io::Error) -> bool {

@@ -9,99 +9,99 @@ use parking_lot::Mutex;
 
 /// The turns of a number of threads.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct RunQueue {
     threads: usize,
-    line: Mutex<Line>,
+    queue: Mutex<QueueState>,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct QueueState {
     /// Guests that have a turn.
     running: usize,
     /// By what their containers have had; and a number, which tells guests apart.
     waiting: BTreeMap<(u64, u64), Waker>,
-    number: u64,
+    sequence: u64,
     /// What those have had that have had the least: where a newcomer begins, so that nobody can save up
     /// turns by resting.
-    floor: u64,
+    min_vruntime: u64,
 }
 
 /// A guest's place. It gives up its turn when dropped.
 #[derive(Debug)]
 pub(super) struct QueuePosition<'a> {
-    turns: &'a Turns,
-    standing: Standing,
+    run_queue: &'a RunQueue,
+    state: TaskState,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Standing {
-    Away,
+enum TaskState {
+    Sleeping,
     Running,
     /// Unless its key is no longer in the line: then it has got a turn.
     Waiting((u64, u64)),
 }
 
-impl Turns {
+impl RunQueue {
     pub(crate) fn new(threads: usize) -> Self {
-        Self { threads, line: Mutex::default() }
+        Self { threads, queue: Mutex::default() }
     }
 
-    pub(super) fn place(&self) -> QueuePosition<'_> {
-        QueuePosition { turns: self, standing: Standing::Away }
+    pub(super) fn position(&self) -> QueuePosition<'_> {
+        QueuePosition { run_queue: self, state: TaskState::Sleeping }
     }
 }
 
 impl QueuePosition<'_> {
-    /// Ready when a guest that wants to go on computing may. `had` is what its container has had, in time
+    /// Ready when a guest that wants to go on computing may. `vruntime` is what its container has had, in time
     /// by share; to which `cost` comes for the turn that ends now.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, had: &AtomicU64, cost: u64) -> Poll<()> {
-        let line = &mut *self.turns.line.lock();
-        match self.standing {
-            Standing::Away => {
-                let mine = had.fetch_max(line.floor, Ordering::Relaxed).max(line.floor);
-                if line.running >= self.turns.threads {
-                    self.standing = line.wait(mine, cx);
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, vruntime: &AtomicU64, cost: u64) -> Poll<()> {
+        let queue = &mut *self.run_queue.queue.lock();
+        match self.state {
+            TaskState::Sleeping => {
+                let mine = vruntime.fetch_max(queue.min_vruntime, Ordering::Relaxed).max(queue.min_vruntime);
+                if queue.running >= self.run_queue.threads {
+                    self.state = queue.wait(mine, cx);
                     return Poll::Pending;
                 }
-                line.running += 1;
+                queue.running += 1;
             }
-            Standing::Waiting(key) => {
-                if let Some(waker) = line.waiting.get_mut(&key) {
+            TaskState::Waiting(key) => {
+                if let Some(waker) = queue.waiting.get_mut(&key) {
                     waker.clone_from(cx.waker());
                     return Poll::Pending;
                 }
             }
-            Standing::Running => match line.waiting.first_key_value() {
+            TaskState::Running => match queue.waiting.first_key_value() {
                 // A turn that nobody waited for costs nothing.
-                None => had.store(line.floor, Ordering::Relaxed),
+                None => vruntime.store(queue.min_vruntime, Ordering::Relaxed),
                 Some((&(first, _), _)) => {
-                    let mine = had.fetch_add(cost, Ordering::Relaxed).saturating_add(cost);
-                    line.floor = line.floor.max(first.min(mine));
+                    let mine = vruntime.fetch_add(cost, Ordering::Relaxed).saturating_add(cost);
+                    queue.min_vruntime = queue.min_vruntime.max(first.min(mine));
                     if first < mine {
-                        self.standing = line.wait(mine, cx);
-                        line.pass_on();
+                        self.state = queue.wait(mine, cx);
+                        queue.wake_next();
                         return Poll::Pending;
                     }
                 }
             },
         }
-        self.standing = Standing::Running;
+        self.state = TaskState::Running;
         Poll::Ready(())
     }
 
     /// Gives up the turn, or the place in the line.
     pub(super) fn leave(&mut self) {
-        let standing = std::mem::replace(&mut self.standing, Standing::Away);
-        if matches!(standing, Standing::Away) {
+        let state = std::mem::replace(&mut self.state, TaskState::Sleeping);
+        if matches!(state, TaskState::Sleeping) {
             return;
         }
-        let line = &mut *self.turns.line.lock();
-        if let Standing::Waiting(key) = standing
-            && line.waiting.remove(&key).is_some()
+        let queue = &mut *self.run_queue.queue.lock();
+        if let TaskState::Waiting(key) = state
+            && queue.waiting.remove(&key).is_some()
         {
             return;
         }
-        line.pass_on();
+        queue.wake_next();
     }
 }
 
@@ -111,16 +111,16 @@ impl Drop for QueuePosition<'_> {
     }
 }
 
-impl Line {
-    fn wait(&mut self, had: u64, cx: &Context<'_>) -> Standing {
-        self.number += 1;
-        let key = (had, self.number);
+impl QueueState {
+    fn wait(&mut self, vruntime: u64, cx: &Context<'_>) -> TaskState {
+        self.sequence += 1;
+        let key = (vruntime, self.sequence);
         self.waiting.insert(key, cx.waker().clone());
-        Standing::Waiting(key)
+        TaskState::Waiting(key)
     }
 
     /// A turn that ends goes to the first in the line.
-    fn pass_on(&mut self) {
+    fn wake_next(&mut self) {
         match self.waiting.pop_first() {
             Some((_, waker)) => waker.wake(),
             None => self.running -= 1,
@@ -134,16 +134,16 @@ mod tests {
 
     /// Lets guests that always want to compute run for many turns; how many each has had.
     fn shares(threads: usize, shares: &[u64]) -> Vec<usize> {
-        let turns = Turns::new(threads);
-        let mut places: Vec<_> = shares.iter().map(|_| turns.place()).collect();
-        let had: Vec<_> = shares.iter().map(|_| AtomicU64::new(0)).collect();
+        let run_queue = RunQueue::new(threads);
+        let mut places: Vec<_> = shares.iter().map(|_| run_queue.position()).collect();
+        let vruntime: Vec<_> = shares.iter().map(|_| AtomicU64::new(0)).collect();
         let mut counts = vec![0; shares.len()];
         let mut cx = Context::from_waker(Waker::noop());
         for _ in 0..10_000 {
             let mut ran = 0;
             for (at, place) in places.iter_mut().enumerate() {
                 let cost = 1_000_000 / shares[at];
-                if place.poll(&mut cx, &had[at], cost).is_ready() {
+                if place.poll(&mut cx, &vruntime[at], cost).is_ready() {
                     counts[at] += 1;
                     ran += 1;
                 }
@@ -168,19 +168,19 @@ mod tests {
 
     #[test]
     fn nobody_waits_without_need_and_no_turn_is_lost() {
-        let turns = Turns::new(1);
+        let run_queue = RunQueue::new(1);
         let mut cx = Context::from_waker(Waker::noop());
-        let had = [AtomicU64::new(0), AtomicU64::new(0)];
-        let (mut one, mut other) = (turns.place(), turns.place());
+        let vruntime = [AtomicU64::new(0), AtomicU64::new(0)];
+        let (mut one, mut other) = (run_queue.position(), run_queue.position());
         for _ in 0..100 {
-            assert!(one.poll(&mut cx, &had[0], 10).is_ready());
+            assert!(one.poll(&mut cx, &vruntime[0], 10).is_ready());
         }
-        assert!(other.poll(&mut cx, &had[1], 0).is_pending());
+        assert!(other.poll(&mut cx, &vruntime[1], 0).is_pending());
         one.leave();
-        assert!(other.poll(&mut cx, &had[1], 0).is_ready());
-        assert!(one.poll(&mut cx, &had[0], 0).is_pending());
+        assert!(other.poll(&mut cx, &vruntime[1], 0).is_ready());
+        assert!(one.poll(&mut cx, &vruntime[0], 0).is_pending());
         drop(one);
         drop(other);
-        assert!(turns.place().poll(&mut cx, &had[0], 0).is_ready());
+        assert!(run_queue.position().poll(&mut cx, &vruntime[0], 0).is_ready());
     }
 }
