@@ -49,7 +49,7 @@ pub(crate) struct Discovered {
 }
 
 impl Discovered {
-    /// Takes in a group version's resource. The most stable version of a kind is the one to use.
+    /// Records a group version's resource. The most stable version of a kind is the one to use.
     fn add(&mut self, resource: ApiResource, namespaced: bool, verbs: &[String]) {
         if !DELETABLE.iter().all(|verb| verbs.iter().any(|can| can == verb)) {
             return;
@@ -66,7 +66,7 @@ impl Discovered {
         known.versions.push(version);
     }
 
-    /// Takes in a group of an aggregated document. What a stale version had may be long gone.
+    /// Records a group of an aggregated document. What a stale version had may be long gone.
     fn add_group(&mut self, group: APIGroupDiscovery) {
         let name = group.metadata.and_then(|meta| meta.name).unwrap_or_default();
         for version in group.versions {
@@ -85,7 +85,7 @@ impl Discovered {
         }
     }
 
-    /// Takes in the answer of a server that was asked for one group version.
+    /// Records the answer of a server that was asked for one group version.
     fn add_list(&mut self, group: &str, version: &str, answer: Result<APIResourceList, kube::Error>) {
         let list = match answer {
             Ok(list) => list,

@@ -253,7 +253,7 @@ impl Shared {
         }
     }
 
-    /// Takes in an object as it is now.
+    /// Records an object as it is now.
     fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
         let Observed { look, misplaced } = self.state.lock().graph.observe(kind, meta);
         for (dependent, owner) in misplaced {
@@ -263,7 +263,7 @@ impl Shared {
         self.enqueue(look);
     }
 
-    /// Takes in that an object is gone. Its dependents ask for it, unless it is known who it was.
+    /// Records that an object is gone. Its dependents ask for it, unless it is known who it was.
     fn forget(&self, uid: &str, was: Option<(&Kind, &ObjectMeta)>) {
         let mut state = self.state.lock();
         if let Some((kind, meta)) = was.filter(|_| state.graph.has_dependents(uid)) {

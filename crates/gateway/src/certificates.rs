@@ -30,7 +30,7 @@ struct Entry {
 }
 
 impl Certificates {
-    /// Takes in a Secret of the namespace; those that are no copies are ignored.
+    /// Records a Secret of the namespace; those that are no copies are ignored.
     pub(crate) fn insert(&self, secret: Arc<Secret>) {
         if let Some(reference) = copies::original(&secret) {
             self.copies.write().insert(reference, Arc::new(Entry { secret, key: OnceLock::new() }));

@@ -23,7 +23,7 @@ use crate::certificates::provider;
 pub(crate) struct Challenges(RwLock<HashMap<String, Arc<Secret>>>);
 
 impl Challenges {
-    /// Takes in a Secret of the gateways' namespace; those that are no challenges are ignored.
+    /// Records a Secret of the gateways' namespace; those that are no challenges are ignored.
     pub(crate) fn insert(&self, secret: &Arc<Secret>) {
         if challenges::is_challenge(secret) {
             self.0.write().insert(object::name(&secret.metadata).to_owned(), Arc::clone(secret));

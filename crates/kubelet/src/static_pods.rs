@@ -60,7 +60,7 @@ impl Mirrors {
         let _ = self.files_read.subscribe().wait_for(|read| *read).await;
     }
 
-    /// Takes in a change of the node's pods; whether it was about a mirror pod.
+    /// Applies a change of the node's pods; whether it was about a mirror pod.
     pub(crate) fn changed(self: &Arc<Self>, change: &Change<Pod>) -> bool {
         let pod = change.object();
         if !is_mirror(pod) {

@@ -1,4 +1,4 @@
-//! The sync loop: takes in what happens to the pods of this node, and hands it to their workers. Pods come from
+//! The sync loop: receives what happens to the pods of this node, and hands it to their workers. Pods come from
 //! the API server, or from the last run where that does not answer; the PLEG tells of their containers.
 //!
 //! It also removes what pods have left on disk that were deleted while no kubelet ran.

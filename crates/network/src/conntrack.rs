@@ -1,5 +1,5 @@
-//! Who a pod exchanges datagrams with, so that answers pass whatever its NetworkPolicies say. Kept only for
-//! pods that a policy concerns: others need no leave.
+//! Tracks a pod's UDP flows, so that replies pass whatever its NetworkPolicies say. Only pods that a policy selects
+//! have entries.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How long a Service's endpoint keeps a conversation that rests, as Linux does.
+/// How long an idle flow is kept, and with it the endpoint of a Service (Linux's `nf_conntrack_udp_timeout_stream`).
 pub(crate) const UDP_FLOW_TIMEOUT: Duration = Duration::from_secs(120);
-/// Conversations of one pod that are remembered. Beyond it the half that rests for longest is forgotten, whose
-/// answers then need a rule: one at a time would cost a look at all for every new one.
+/// Flows of one pod. Beyond it the half that is idle for longest is evicted, whose replies then need a rule. Evicting
+/// one at a time would scan the table for every new flow.
 const FLOWS_MAX: usize = 4096;
 
-/// A port of the pod, and who is at the other end.
+/// The pod's port and the peer's address.
 type FlowKey = (u16, SocketAddr);
 
-/// When each was last heard.
+/// The time of each flow's last datagram.
 #[derive(Debug, Default)]
 pub(crate) struct ConntrackTable {
     flows: Mutex<HashMap<FlowKey, Instant>>,
 }
 
 impl ConntrackTable {
-    /// Whether there is one between these ends; it then goes on.
+    /// Whether the flow exists; if so, its timeout starts again.
     pub(crate) fn refresh(&self, key: FlowKey, now: Instant) -> bool {
         let mut flows = self.flows.lock();
         let Some(last_seen) = flows.get_mut(&key).filter(|last_seen| is_alive(last_seen, now)) else {
@@ -33,7 +33,7 @@ impl ConntrackTable {
         true
     }
 
-    /// Begins one.
+    /// Adds a flow.
     pub(crate) fn begin(&self, key: FlowKey, now: Instant) {
         let mut flows = self.flows.lock();
         if flows.len() >= FLOWS_MAX && !flows.contains_key(&key) {

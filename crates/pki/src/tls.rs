@@ -85,7 +85,7 @@ pub fn server(credential: &Credential, client_ca_pem: Option<&str>) -> Result<Se
     server_as(&Identity::new(credential)?, client_ca_pem, &TlsPolicy::default())
 }
 
-/// What a server insists on.
+/// What a server requires of a handshake.
 #[derive(Debug, Clone, Default)]
 pub struct TlsPolicy {
     /// Whether TLS 1.2 is refused.

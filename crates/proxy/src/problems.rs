@@ -23,7 +23,7 @@ impl Problems {
         self.known.iter().any(|problem| problem.fallback_port == 0)
     }
 
-    /// Takes in those of a sync.
+    /// Records those of a sync.
     pub(crate) fn update(&mut self, services: &Informer<Service>, problems: Vec<PortProblem>) {
         for problem in problems.iter().filter(|problem| !self.known.contains(problem)) {
             warn!(

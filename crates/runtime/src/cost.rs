@@ -10,7 +10,7 @@ use wasmparser::{
 
 /// The most that one function may cost: some three seconds and 300 MB.
 const FUNCTION_MAX: u64 = 8 << 20;
-/// The most that all dear functions of a module may cost.
+/// The most that all expensive functions of a module may cost.
 const MODULE_MAX: u64 = 4 * FUNCTION_MAX;
 /// Functions that cost less are not added up: a large program has tens of thousands.
 const DEAR: u64 = 1 << 20;

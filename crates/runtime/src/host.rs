@@ -63,7 +63,7 @@ pub(crate) struct Host {
 
 type CompilationFuture = BoxFuture<'static, Result<Arc<Program>, Arc<ProgramError>>>;
 
-/// A program in the making, or made. Clones wait for the same one; when all are gone, it is not made further.
+/// A compilation, running or finished. Clones wait for the same one; dropping the last cancels it.
 pub(crate) type SharedCompilation = Shared<CompilationFuture>;
 
 enum Entry {

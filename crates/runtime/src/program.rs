@@ -241,7 +241,7 @@ impl Code {
         Ok(loaded)
     }
 
-    /// Code that was kept.
+    /// Loads compiled code from the cache; `None` if it is missing or unusable.
     pub(crate) fn from_cached(
         engine: &Engine,
         cache: &CodeCache,

@@ -1,4 +1,4 @@
-//! The scheduler's loop: takes in what changed, decides for pods while there are any and
+//! The scheduler's loop: receives what changed, decides for pods while there are any and
 //! bindings have room, then sleeps until something happens.
 
 use std::sync::Arc;
@@ -144,7 +144,7 @@ impl Scheduler {
         }
     }
 
-    /// Takes in everything that has changed; pods last, since they are decided on by the rest.
+    /// Applies everything that has changed; pods last, since they are decided on by the rest.
     fn apply_changes(&mut self, changes: &mut Changes) {
         while let Some(change) = changes.namespaces.try_next() {
             self.namespace_changed(&change);
@@ -199,7 +199,7 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Takes in what became of a node.
+    /// Records what became of a node.
     pub(crate) fn node_changed(&mut self, change: &Change<Node>) {
         let node = match change {
             Change::Added(node) | Change::Updated { new: node, .. } => node,
@@ -255,7 +255,7 @@ impl Scheduler {
         self.queue.on_event(&self.framework, &ClusterEvent::StorageChanged(claim), now);
     }
 
-    /// Takes in what became of a pod.
+    /// Records what became of a pod.
     pub(crate) fn pod_changed(&mut self, change: &Change<Pod>) {
         match change {
             Change::Deleted(pod) => self.gone(&uid(pod)),
@@ -400,7 +400,7 @@ impl Scheduler {
         self.binder.start(Arc::clone(pod), node, actions);
     }
 
-    /// Takes in what became of a binding.
+    /// Records what became of a binding.
     pub(crate) fn bound(&mut self, outcome: Outcome) {
         let Outcome { pod, node, result } = outcome;
         let now = self.now();

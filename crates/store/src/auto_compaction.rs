@@ -49,7 +49,7 @@ impl AutoCompactor {
         }
     }
 
-    /// Looks: `revision` is the newest now. Answers up to where to compact.
+    /// Samples the current `revision`; returns the revision to compact to, if a compaction is due.
     pub(crate) fn observe(&mut self, now: Duration, revision: i64) -> Option<i64> {
         match self.mode {
             AutoCompaction::Revisions(keep) => (revision > keep).then(|| revision - keep.max(0)),

@@ -35,7 +35,7 @@ struct Inner {
     giving_up: AtomicBool,
 }
 
-/// Which file has the trouble.
+/// The file that a write failed on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum DiskFile {
     Log,
@@ -57,7 +57,7 @@ impl DiskHealth {
         self.0.now.read().iter().flatten().next().cloned()
     }
 
-    /// Lets failures be failures from now on: the store is being closed.
+    /// Stops all retries: the store is being closed.
     pub(crate) fn give_up(&self) {
         self.0.giving_up.store(true, Ordering::Release);
     }
@@ -71,8 +71,7 @@ impl DiskHealth {
         self.0.now.write()[file as usize] = error;
     }
 
-    /// Writes something, again and again until the disk takes it. Blocks the thread. Fails
-    /// only when the store is being closed.
+    /// Retries a write until it succeeds. Blocks the thread. Fails only when the store is being closed.
     pub(crate) fn persist<T>(
         &self,
         file: DiskFile,
@@ -105,9 +104,8 @@ impl DiskHealth {
         }
     }
 
-    /// Does some work once, for who must not wait; after an earlier failure, `recover`s
-    /// first. If the disk fails it, that [is noted](Self::has_error), and it has to be tried
-    /// again later.
+    /// Tries some work once, for callers that must not block; after an earlier failure it calls `recover` first. A
+    /// failure of the disk [is recorded](Self::has_error), and the caller retries later.
     pub(crate) fn attempt<T>(
         &self,
         file: DiskFile,
@@ -120,7 +118,7 @@ impl DiskHealth {
         done
     }
 
-    /// Whether a file has trouble that may pass.
+    /// Whether the last write to the file failed for a reason that may be transient.
     pub(crate) fn has_error(&self, file: DiskFile) -> bool {
         self.0.now.read()[file as usize].is_some()
     }

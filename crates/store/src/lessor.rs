@@ -25,7 +25,7 @@ const REVOKE_RETRY: Duration = Duration::from_secs(1);
 /// back at most this much time.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A lease's replicated terms.
+/// The replicated part of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LeaseTtl {
     /// Granted time to live, in seconds.

@@ -88,7 +88,7 @@ pub(crate) struct Attributes<'a> {
     pub(crate) notes: AdmissionOutput,
 }
 
-/// What plugins note down while they look at a write.
+/// What plugins produce besides the object, such as warnings.
 #[derive(Default)]
 pub(crate) struct AdmissionOutput(Mutex<Noted>);
 

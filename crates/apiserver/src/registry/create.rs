@@ -261,7 +261,7 @@ enum CreateOutcome {
     Stored(bytes::Bytes),
     /// The name is taken, by this.
     Taken(Option<Value>),
-    /// Another master was faster with an address or a port.
+    /// Another master allocated one of its addresses or ports first.
     Contested,
 }
 

@@ -1,7 +1,7 @@
 //! Objects that were written here a moment ago, as values.
 //!
 //! A pod is bound as soon as it is there, and its node tells how it is soon after. Each of these changes begins with
-//! the object that the one before it has made, and to parse that again would be the dearest part of it. What an
+//! the object that the one before it has made, and to parse that again would be the most expensive part of it. What an
 //! object was in one revision never changes, so that nothing here can be out of date.
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! The outline of an object: what selectors may look at, and nothing else of it.
 //!
 //! The watch cache needs the labels and a few fields of every version of every object. Building the
-//! whole of each for that would be the dearest part of a write, so what is not looked at is skipped
+//! whole of each for that would be the most expensive part of a write, so what is not looked at is skipped
 //! while parsing.
 
 use std::borrow::Cow;

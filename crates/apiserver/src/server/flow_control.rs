@@ -101,7 +101,7 @@ impl FlowControl {
         }
     }
 
-    /// Takes in changes until a watch ends.
+    /// Applies changes until a watch ends.
     async fn read(&self, frames: Vec<Frames>) {
         let mut known = [HashMap::new(), HashMap::new()];
         let ended = |frames: Frames, kind: usize| {
@@ -144,7 +144,7 @@ struct Event {
     object: Value,
 }
 
-/// Takes in the events of a frame; false when one of them is the watch's last.
+/// Applies the events of a frame; false when one of them is the watch's last.
 fn take(known: &mut HashMap<String, Value>, frame: &[u8]) -> bool {
     for event in serde_json::Deserializer::from_slice(frame).into_iter::<Event>() {
         let Ok(event) = event else { return false };

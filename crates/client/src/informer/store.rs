@@ -172,7 +172,7 @@ impl Store {
         }
     }
 
-    /// Takes in one event of the watch. An object that cannot be read is left as it was known.
+    /// Applies one event of the watch. An object that cannot be read is left as it was known.
     pub(super) fn take(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
         match event {
             Event::Init => self.state.write().listed.clear(),

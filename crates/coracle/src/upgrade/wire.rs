@@ -31,7 +31,7 @@ pub(crate) enum Action {
     RollBack { from: String },
 }
 
-/// When a trial is won.
+/// What a new program must achieve, or it is rolled back.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TrialCriteria {

@@ -206,7 +206,7 @@ impl PullSecrets {
 /// The pod's pull secrets; those of its ServiceAccount are among them since its admission. One that
 /// cannot be had is told and done without.
 async fn secrets(workers: &PodWorkers, entry: &PodEntry, state: &PodState, container: &str) -> PullSecrets {
-    // A first pull may share what other pods fetched; after a failure somebody may have mended it.
+    // A first pull may share what other pods fetched; after a failure somebody may have fixed it.
     let again = state.memory.failures.contains_key(container);
     let since = if again { tokio::time::Instant::now() } else { state.since };
     let (mut secrets, mut missing) = (PullSecrets::default(), Vec::new());

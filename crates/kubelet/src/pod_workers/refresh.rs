@@ -11,7 +11,7 @@ use crate::identity::PodId;
 use crate::pods::{PodEntry, RuntimePod};
 use crate::termination_message;
 
-/// Looks at whatever is known to be out of date.
+/// Fetches the statuses that are known to be stale.
 pub(super) async fn refresh(
     workers: &PodWorkers,
     entry: &PodEntry,

@@ -125,7 +125,7 @@ impl Pods {
         (Self { config, events, node, entries, ledger, timers: Timers::new(), queue }, queued)
     }
 
-    /// Takes in a change of the pods bound to this node.
+    /// Applies a change of the pods bound to this node.
     pub(crate) fn changed(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
         match change {
             Change::Added(pod) => self.upsert(pod, start),
@@ -208,7 +208,7 @@ impl Pods {
         }
     }
 
-    /// Takes in a complete list of what the runtime has; the uids that belong to no pod.
+    /// Records a complete list of what the runtime has; the uids that belong to no pod.
     pub(crate) fn relisted(&self, mut found: HashMap<String, RuntimePod>) -> Vec<String> {
         for entry in self.all() {
             let found = found.remove(&entry.id.uid).unwrap_or_default();

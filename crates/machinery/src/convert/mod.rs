@@ -15,7 +15,7 @@ use serde_json::Value;
 mod autoscaler;
 mod event;
 
-/// The way between the stored form of a kind and another one.
+/// Converts between the storage version of a kind and a served one.
 pub trait Conversion: Send + Sync {
     /// The form that clients see of a stored object.
     ///
@@ -29,7 +29,7 @@ pub trait Conversion: Send + Sync {
     /// When there is none; conversions between built-in forms always succeed.
     fn to_stored(&self, served: Value) -> Result<Value, Status>;
 
-    /// As [`Conversion::to_served`], of several objects at once: for ways on which each call is dear.
+    /// As [`Conversion::to_served`], of several objects in one call, which a conversion webhook needs.
     ///
     /// # Errors
     /// When there is none for one of them.

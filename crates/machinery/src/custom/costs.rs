@@ -9,7 +9,7 @@ use crate::cel::{Program, Size, most_in_request};
 const RULE_MAX: u64 = 10_000_000;
 /// Most that all rules of a schema may cost for one object.
 const SCHEMA_MAX: u64 = 100_000_000;
-/// How many of the dearest rules are named when all together are too dear.
+/// How many of the most expensive rules are named when all together are too expensive.
 const NAMED_MAX: usize = 4;
 
 /// The costs of the rules of one schema.
@@ -18,7 +18,7 @@ pub struct Costs {
     /// Whether the schema is stored already: then no rule is refused for itself.
     is_stored: bool,
     total: u64,
-    /// Paths of the dearest rules, dearest first.
+    /// Paths of the most expensive rules, most expensive first.
     dearest: Vec<(u64, String)>,
 }
 
@@ -29,7 +29,7 @@ impl Costs {
         Self { is_stored, ..Self::default() }
     }
 
-    /// Counts an expression, and refuses it when it is too dear by itself. `what` is its name and path.
+    /// Counts an expression, and refuses it when it is too expensive by itself. `what` is its name and path.
     pub(super) fn add(
         &mut self,
         program: &Program,
@@ -54,7 +54,7 @@ impl Costs {
         }
     }
 
-    /// Refuses the schema at `path` when its rules are too dear together.
+    /// Refuses the schema at `path` when its rules are too expensive together.
     pub fn validate_total(self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if self.total <= SCHEMA_MAX {
             return;

@@ -105,7 +105,7 @@ impl Rules {
     }
 
     /// Finds the rules that a default breaks: it must do for a new object, and stand beside itself in one that
-    /// is there. What is taken from the budget is the dearer of the two, as by kube-apiserver.
+    /// is there. What is taken from the budget is the more expensive of the two, as by kube-apiserver.
     pub(super) fn validate_default(
         &self,
         default: &Value,

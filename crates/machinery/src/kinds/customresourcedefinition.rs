@@ -148,7 +148,7 @@ fn own_name(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Looks at the spec; `old` is the stored definition.
+/// Validates the spec; `old` is the stored definition.
 fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let (spec, path) = (at(definition, "spec"), FieldPath::new("spec"));
     let (group, at_group) = (text(spec, "group"), path.child("group"));
@@ -177,7 +177,7 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     conversion::validate(definition, old, &at_conversion, errors);
 }
 
-/// Looks at names, which may be missing.
+/// Validates names, which may be missing.
 fn all_names(own: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["plural", "singular", "kind", "listKind"] {
         let value = text(own, name);
@@ -217,7 +217,7 @@ fn accepted_names(definition: &Value, errors: &mut FieldErrors) {
     all_names(at(definition, "status.acceptedNames"), &status.child("acceptedNames"), errors);
 }
 
-/// Looks at what follows the spec; `old` is the stored definition.
+/// Validates what follows the spec; `old` is the stored definition.
 fn rest(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     accepted_names(definition, errors);
     stored_versions(definition, errors);

@@ -125,14 +125,13 @@ pub trait Kind: Sync {
     /// Finds what is wrong with a write of another part.
     fn validate_part_update(&self, _part: &str, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
-    /// How a new object is looked at, in order; [`ValidationStep::Changes`] stands for the rules that only new
-    /// objects have.
+    /// The passes over a new object, in order; [`ValidationStep::Changes`] stands for the rules that only new objects
+    /// have.
     fn create_validation_steps(&self) -> &'static [ValidationStep] {
         &[ValidationStep::Metadata, ValidationStep::Fields, ValidationStep::Changes]
     }
 
-    /// How an update is looked at, in order. Some of kube-apiserver's validations look at the same
-    /// thing twice, and clients see every cause.
+    /// The passes over an update, in order. kube-apiserver validates some things twice, and clients see every cause.
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
         &[ValidationStep::MetadataChanges, ValidationStep::Fields, ValidationStep::Changes]
     }
@@ -189,7 +188,7 @@ pub trait Kind: Sync {
     }
 }
 
-/// One look at an update.
+/// One pass of an object's validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValidationStep {
     /// The new metadata, as if the object were new.

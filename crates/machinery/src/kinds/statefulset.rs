@@ -140,7 +140,7 @@ fn fixed(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     entries(object, "spec").filter(|(name, _)| !MUTABLE.contains(&name.as_str()))
 }
 
-/// How a spec is looked at.
+/// Which rules a spec is validated by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Strictness {
     /// With all rules.

@@ -84,7 +84,7 @@ pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &
     }
 }
 
-/// Takes what changed from everybody.
+/// Removes the changed fields from every manager's set.
 pub(super) fn release_changed_fields(managers: &mut Managers, changes: &Changes) {
     managers.0.values_mut().for_each(|owner| changes.take_from(owner));
     managers.drop_empty();

@@ -71,7 +71,7 @@ impl Originator<'_> {
 }
 
 impl Fabric {
-    /// Waits for leave to connect from a pod of this node.
+    /// Waits until NetworkPolicies allow a connection from a pod of this node.
     ///
     /// # Errors
     /// [`Error::ConnectionRefused`]; [`Error::TimedOut`] where nothing is known of the pod for long.
@@ -89,7 +89,7 @@ impl Fabric {
         }
     }
 
-    /// Waits for leave to connect to a pod of this node.
+    /// Waits until NetworkPolicies allow a connection to a pod of this node.
     ///
     /// # Errors
     /// As for the way out.

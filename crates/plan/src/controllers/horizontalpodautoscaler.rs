@@ -69,7 +69,7 @@ pub struct ScaleHistory {
 }
 
 impl ScaleHistory {
-    /// Takes in what came of a plan: how many of its writes worked, and what ended it.
+    /// Records what came of a plan: how many of its writes worked, and what ended it.
     pub fn settled(&mut self, written: usize, failure: Option<String>) {
         let was_changed = self.before_change.take().is_none_or(|before| written > before);
         if let Some(why) = failure.filter(|_| !was_changed) {

@@ -2,7 +2,7 @@
 //!
 //! A kubelet renews its Lease; one that has not for [`GRACE_S`] seconds (by this process' own
 //! clock) has its node's conditions set to `Unknown` and its pods to not ready. Conditions become
-//! taints: the scheduler heeds `NoSchedule`, and pods that do not tolerate a `NoExecute` taint
+//! taints: the scheduler honours `NoSchedule`, and pods that do not tolerate a `NoExecute` taint
 //! are deleted, at once or after their tolerationSeconds. How soon a node that is not ready gets the latter
 //! depends on how the others are: see [`zones`]. An [autonomous](crate::autonomy) node never gets it.
 

@@ -202,7 +202,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Takes in how much is left of everything. What is not known is not short.
+    /// Records the available amount of each signal. A signal without a value causes no pressure.
     pub fn observe(
         &mut self,
         policy: &Policy,

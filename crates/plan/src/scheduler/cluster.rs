@@ -112,7 +112,7 @@ impl Cluster {
         &self.storage
     }
 
-    /// Takes in what becomes of claims, volumes and classes.
+    /// Records what becomes of claims, volumes and classes.
     pub fn storage_mut(&mut self) -> &mut Storage {
         &mut self.storage
     }
@@ -144,7 +144,7 @@ impl Cluster {
         full
     }
 
-    /// Takes in the labels of a namespace; `None` when it is gone.
+    /// Records the labels of a namespace; `None` when it is gone.
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         let before = match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
@@ -160,7 +160,7 @@ impl Cluster {
         self.pods.contains_key(uid)
     }
 
-    /// Takes in a node's object; tells what changed about it that may matter to pods.
+    /// Records a node's object; tells what changed about it that may matter to pods.
     pub fn set_node(&mut self, node: &Arc<Node>) -> NodeChange {
         let Some(name) = node.metadata.name.as_deref() else { return NodeChange::NONE };
         let at = self.slot(name);
@@ -195,7 +195,7 @@ impl Cluster {
         self.drop_if_empty(at);
     }
 
-    /// Takes in a pod that has a node according to the API; gives what was known of it.
+    /// Records a pod that has a node according to the API; gives what was known of it.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         let node: Arc<str> = info.node_name().map(Arc::from)?;
         let known = self.remove_pod(&info.uid);

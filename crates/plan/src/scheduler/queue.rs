@@ -98,7 +98,7 @@ impl Queue {
         due || !self.active.is_empty() || !self.backoff.is_empty()
     }
 
-    /// Takes in a pod, or its new version. What only the status says about a pod is not
+    /// Records a pod, or its new version. What only the status says about a pod is not
     /// news: a pod that waits goes on waiting.
     pub fn put(&mut self, framework: &Framework, pod: Arc<PodInfo>, now: Duration) -> Queued {
         let gate = framework.pre_enqueue(&pod).err();

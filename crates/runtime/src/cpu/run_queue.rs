@@ -1,5 +1,6 @@
-//! Who runs when more guests compute than there are threads: always those that have had the least, for
-//! their container's share. Guests that mostly wait, as servers do, are not asked to stand in line.
+//! Decides who runs when more guests compute than there are threads: those with the least virtual runtime, which is
+//! their container's CPU time divided by its shares, as in Linux's CFS. Guests that mostly wait, as servers do, are not
+//! queued.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// The turns of a number of threads.
+/// Hands out time slices on a fixed number of threads.
 #[derive(Debug)]
 pub(crate) struct RunQueue {
     threads: usize,
@@ -16,17 +17,16 @@ pub(crate) struct RunQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// Guests that have a turn.
+    /// Guests that hold a time slice.
     running: usize,
-    /// By what their containers have had; and a number, which tells guests apart.
+    /// By virtual runtime, then by order of arrival.
     waiting: BTreeMap<(u64, u64), Waker>,
     sequence: u64,
-    /// What those have had that have had the least: where a newcomer begins, so that nobody can save up
-    /// turns by resting.
+    /// A guest that wakes starts from here, so that sleeping earns no credit.
     min_vruntime: u64,
 }
 
-/// A guest's place. It gives up its turn when dropped.
+/// A guest's entry. Dropping it yields the time slice.
 #[derive(Debug)]
 pub(super) struct QueuePosition<'a> {
     run_queue: &'a RunQueue,
@@ -37,7 +37,7 @@ pub(super) struct QueuePosition<'a> {
 enum TaskState {
     Sleeping,
     Running,
-    /// Unless its key is no longer in the line: then it has got a turn.
+    /// With its key in the queue. Once the key is gone from there, it holds a time slice.
     Waiting((u64, u64)),
 }
 
@@ -52,8 +52,8 @@ impl RunQueue {
 }
 
 impl QueuePosition<'_> {
-    /// Ready when a guest that wants to go on computing may. `vruntime` is what its container has had, in time
-    /// by share; to which `cost` comes for the turn that ends now.
+    /// Ready when the guest may compute for another time slice. `cost` is added to its container's `vruntime` for the
+    /// slice that ends now.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, vruntime: &AtomicU64, cost: u64) -> Poll<()> {
         let queue = &mut *self.run_queue.queue.lock();
         match self.state {
@@ -89,7 +89,7 @@ impl QueuePosition<'_> {
         Poll::Ready(())
     }
 
-    /// Gives up the turn, or the place in the line.
+    /// Yields the time slice, or stops waiting for one.
     pub(super) fn leave(&mut self) {
         let state = std::mem::replace(&mut self.state, TaskState::Sleeping);
         if matches!(state, TaskState::Sleeping) {
@@ -119,7 +119,7 @@ impl QueueState {
         TaskState::Waiting(key)
     }
 
-    /// A turn that ends goes to the first in the line.
+    /// Gives a freed thread to the guest with the least virtual runtime.
     fn wake_next(&mut self) {
         match self.waiting.pop_first() {
             Some((_, waker)) => waker.wake(),

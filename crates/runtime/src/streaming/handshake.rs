@@ -49,7 +49,7 @@ pub(super) enum Framing {
     Tunnel,
 }
 
-/// What was agreed.
+/// The outcome of a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NegotiatedProtocol {
     pub(super) framing: Framing,
@@ -59,7 +59,7 @@ pub(super) struct NegotiatedProtocol {
     pub(super) headers: HeaderMap,
 }
 
-/// Why nothing can be agreed on.
+/// Why no protocol could be negotiated.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(super) enum HandshakeError {
     #[error("the request must be upgraded to SPDY/3.1 or a WebSocket")]
@@ -70,7 +70,7 @@ pub(super) enum HandshakeError {
     WebSocket,
 }
 
-/// Agrees with a client.
+/// Selects one of the protocols that a client offers.
 ///
 /// # Errors
 /// [`HandshakeError`].

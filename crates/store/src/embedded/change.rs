@@ -266,7 +266,7 @@ impl Embedded {
         others.max_by_key(|id| matched.get(id).copied().flatten())
     }
 
-    /// Has `to` lead. Leases go over with the time that they have left.
+    /// Makes `to` the leader. Leases keep their remaining time.
     pub(super) async fn transfer_leadership(&self, to: u64) -> Result<(), Refusal> {
         for remaining in self.lessor.checkpoint(Duration::ZERO).chunks(CHECKPOINT_LEASES) {
             let command = Command::LeaseCheckpoint { remaining: remaining.to_vec() };

@@ -221,7 +221,7 @@ impl Embedded {
         }
     }
 
-    /// Takes in what consensus says by now: addresses, the cluster's id, progress, and
+    /// Records what consensus says by now: addresses, the cluster's id, progress, and
     /// whether this member was removed.
     fn observe(&self) -> (ServerState, u64) {
         let metrics = self.metrics.borrow_watched();

@@ -65,7 +65,7 @@ impl Shared {
         }
     }
 
-    /// Takes in what a member says of itself.
+    /// Records what a member says of itself.
     pub(super) fn admit(
         &self,
         url: &str,

@@ -194,7 +194,7 @@ impl Disk {
         self.db.backend().be_patient(disk_health.clone(), DiskFile::State);
     }
 
-    /// A durable write. Quick repair makes the commit a little dearer and opening after a
+    /// A durable write. Quick repair makes the commit a little more expensive and opening after a
     /// crash independent of the file's size.
     pub(super) fn begin(&self) -> Result<WriteTransaction, Fault> {
         let mut txn = self.db.write()?;

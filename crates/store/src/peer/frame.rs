@@ -44,7 +44,7 @@ pub(super) fn framed(stream: Box<dyn PeerStream>) -> (FrameReader, FrameWriter) 
     (reading, FrameWriter { frames: FramedWrite::new(write, codec()) })
 }
 
-/// What comes in.
+/// The receiving half of a connection.
 pub(super) struct FrameReader {
     frames: FramedRead<ReadHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
     /// The beginning of a message of several frames.
@@ -94,7 +94,7 @@ fn invalid(why: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// What goes out.
+/// The sending half of a connection.
 pub(super) struct FrameWriter {
     frames: FramedWrite<WriteHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
 }

@@ -154,7 +154,7 @@ fn damaged(at: u64) -> Fault {
     Fault::corrupted(format!("what was committed at position {at} of the log is not there any more"))
 }
 
-/// Takes in the records from the tail on, until one does not follow on the one before.
+/// Applies the records from the tail on, until one does not follow on the one before.
 fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
     let backend = wal.backend().clone();
     let end = wal.tail + ring.bytes;

@@ -20,7 +20,7 @@ pub(super) struct CelAuthorizer {
     decisions: Mutex<WebhookDecisions>,
 }
 
-/// What the webhook was asked, and is to be.
+/// The authorization webhook's decisions so far, and the next one that is needed.
 #[derive(Default)]
 struct WebhookDecisions {
     answers: HashMap<Question, Decision>,

@@ -36,7 +36,7 @@ pub(super) use validating::Validating;
 /// Where policies and webhooks are registered.
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
-/// The webhooks of the group. Its other resources no policy judges, or a wrong one could not be mended.
+/// The webhooks of the group. Its other resources no policy judges, or a wrong one could not be repaired.
 const WEBHOOKS: [&str; 2] = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
 
 /// What expressions may name; those without a value are absent.

@@ -146,7 +146,7 @@ async fn hooks(
     Ok(compiled.of(&stored, make))
 }
 
-/// Whether webhooks are asked about a write: not about themselves, or a wrong one could not be mended.
+/// Whether webhooks are asked about a write: not about themselves, or a wrong one could not be repaired.
 fn may_ask(attributes: &Attributes<'_>) -> bool {
     attributes.row.resource.group != GROUP
 }

@@ -46,7 +46,7 @@ pub(super) enum Entry {
     Wait(oneshot::Receiver<Seat>),
 }
 
-/// There is no place, nor one to wait at.
+/// No seat is free, and the request cannot be queued.
 #[derive(Debug)]
 pub(super) struct QueueFull;
 

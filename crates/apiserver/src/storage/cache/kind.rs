@@ -205,7 +205,7 @@ impl KindCache {
         Attached::Live(backlog, subscription)
     }
 
-    /// Takes in the changes of one revision, in order.
+    /// Applies the changes of one revision, in order.
     pub(crate) fn apply(&self, revision: i64, events: Vec<coracle_store::Event>) {
         {
             let mut state = self.state.write();

@@ -23,7 +23,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// How long [`Stage::Stuck`] is given to pass.
 const STUCK: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Reasons for which a container waits that more waiting does not mend.
+/// Reasons for which a container waits that more waiting does not fix.
 const FATAL: [&str; 5] = [
     "CrashLoopBackOff",
     "ImagePullBackOff",

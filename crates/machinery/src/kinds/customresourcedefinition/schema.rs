@@ -64,7 +64,7 @@ const ROOT_BESIDE_STATUS: [(&str, &str); 22] = [
     (rules::NAME, "XValidations"),
 ];
 
-/// What to know about a schema before it is judged.
+/// What the validation of a schema depends on.
 #[derive(Clone, Copy)]
 pub(super) struct SchemaOptions {
     /// Whether the status is a part of its own.
@@ -245,7 +245,7 @@ impl Defaults<'_> {
             self.validate_subschemas(schema, values, rules, path);
             return;
         };
-        // Once for all defaults below: to compile is dear.
+        // Once for all defaults below: to compile is expensive.
         let compiled;
         let rules = match rules {
             Some(rules) => rules,

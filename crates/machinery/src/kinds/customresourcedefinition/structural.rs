@@ -46,7 +46,7 @@ pub(super) fn validate(schema: &Value, path: &FieldPath<'_>) -> FieldErrors {
     errors
 }
 
-/// Looks at what says what values are: a schema, and those of its items, fields and members.
+/// Validates what says what values are: a schema, and those of its items, fields and members.
 fn spine(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match inner(schema, "items") {
         Some(items) => spine(items, Level::Item, &path.child("items"), errors),
@@ -110,7 +110,7 @@ fn kind_of_value(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// Looks at the fields that every whole object has.
+/// Validates the fields that every whole object has.
 fn object_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (properties, at_properties) = (at(schema, "properties"), path.child("properties"));
     let is_whole = flag(schema, EMBEDDED);
@@ -154,7 +154,7 @@ fn says_something(said: &Value) -> bool {
     }
 }
 
-/// Looks at the rules of a schema. `passed_over` says whether its `anyOf`, and that of the first in its
+/// Validates the rules of a schema. `passed_over` says whether its `anyOf`, and that of the first in its
 /// `allOf`, may name types.
 fn rules(schema: &Value, passed_over: (bool, bool), path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["anyOf", "allOf", "oneOf"] {
@@ -180,7 +180,7 @@ fn rules(schema: &Value, passed_over: (bool, bool), path: &FieldPath<'_>, errors
     }
 }
 
-/// Looks at one of the schemas that a rule combines: it may not say what only the schema outside may.
+/// Validates one of the schemas that a rule combines: it may not say what only the schema outside may.
 fn rule(schema: &Value, may_name_types: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     rules(schema, (may_name_types, false), path, errors);
     if let Some(items) = inner(schema, "items") {

@@ -49,7 +49,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Looks at them one by one, and at their names; `path` is the spec's.
+    /// Validates them one by one, and at their names; `path` is the spec's.
     pub(super) fn validate_each(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let at_versions = path.child("versions");
         for (i, _) in self.all.iter().enumerate().filter(|(_, version)| schema_of(version).is_null()) {
@@ -82,7 +82,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Looks at what all say alike; `path` is the spec's.
+    /// Validates what is equal in all versions; `path` is the spec's.
     pub(super) fn validate_common(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(first) = self.all.first() {
             self.objects(first, true, path, errors);
@@ -94,7 +94,7 @@ impl<'a> Versions<'a> {
         self.old.get(text(version, "name")).copied()
     }
 
-    /// Looks at what a version says of its objects: what all say alike, or the rest.
+    /// Validates what a version says of its objects: what all say alike, or the rest.
     fn objects(&self, version: &Value, alike: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let own = |name: &str| {
             Some(at(version, name)).filter(|own| !own.is_null() && self.alike.contains(&name) == alike)

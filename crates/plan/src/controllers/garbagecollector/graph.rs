@@ -110,7 +110,7 @@ pub struct Graph {
 }
 
 impl Graph {
-    /// Takes in an object as it is now.
+    /// Records an object as it is now.
     pub fn observe(&mut self, kind: &Arc<Kind>, meta: &ObjectMeta) -> Observed {
         let Some(uid) = meta.uid.clone() else { return Observed::default() };
         let new = Object::of(kind, meta).map(Box::new);
@@ -137,7 +137,7 @@ impl Graph {
         observed
     }
 
-    /// Takes in that an object has other owners than before.
+    /// Records that an object has other owners than before.
     fn relink(&mut self, old: Option<&Object>, new: Option<&Object>, uid: &str, observed: &mut Observed) {
         let old_owners = old.map(|old| old.owners.as_slice()).unwrap_or_default();
         for owner in old_owners {
@@ -172,7 +172,7 @@ impl Graph {
         }
     }
 
-    /// Takes in that an object is gone; returns the uids to be looked at because of it.
+    /// Records that an object is gone; returns the uids to be looked at because of it.
     pub fn forget(&mut self, uid: &str) -> Vec<String> {
         let known = self.objects.remove(uid);
         let (namespace, old) = known.map_or((None, None), |known| (known.namespace, known.object));

@@ -36,7 +36,7 @@ pub(super) struct Proposal {
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric asks for nothing.
+/// Why a metric yields no replica count.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct MetricError {
     /// The reason of the condition.
