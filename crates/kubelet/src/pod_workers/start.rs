@@ -57,7 +57,6 @@ pub(super) async fn create(
     attempt: u32,
     sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
-    let config_error = |e: String| StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, e);
     let (spec, container) = specification(state, name)?;
     if let Some(why) = admission::root_refusal(&state.pod, container) {
         return Err(config_error(why));
@@ -68,18 +67,17 @@ pub(super) async fn create(
     if workers.config.has_machine() {
         let input =
             MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
-        mounts = volumes::mounts(&workers.config, spec, container, &input)
-            .map_err(|e| config_error(e.to_string()))?;
+        mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(config_error)?;
         let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt);
-        own_files.extend(message.map_err(|e| config_error(e.to_string()))?);
+        own_files.extend(message.map_err(config_error)?);
         let facts = workers.node.facts();
         let addresses = sandbox.pod_ips(Some(spec), &facts);
         let hosts = hosts_file::mount(&workers.config, &entry.id, &state.pod, container, addresses);
-        own_files.extend(hosts.map_err(|e| config_error(e.to_string()))?);
+        own_files.extend(hosts.map_err(config_error)?);
     }
     let expanded = |list: &Option<Vec<String>>| {
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
-        texts.map_err(|e| config_error(e.to_string()))
+        texts.map_err(config_error)
     };
     let input = ContainerInput {
         attempt,
@@ -92,7 +90,7 @@ pub(super) async fn create(
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
     config.devices = crate::devices::of_container(&workers.config.settings.devices, container);
-    default_user(workers, &mut config).await.map_err(config_error)?;
+    default_user(workers, &mut config).await?;
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);
     let sandbox_id = sandbox.id.clone();
@@ -107,16 +105,21 @@ pub(super) async fn create(
 }
 
 /// Gives a container that names a group but no user the user of its image.
-async fn default_user(workers: &PodWorkers, config: &mut ContainerConfig) -> Result<(), String> {
+async fn default_user(workers: &PodWorkers, config: &mut ContainerConfig) -> Result<(), StartError> {
     let context = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     let (Some(context), Some(image)) =
         (context.filter(|context| security::lacks_user(context)), &config.image)
     else {
         return Ok(());
     };
-    let found = workers.runtime.image_status(&image.image).await.map_err(|error| error.to_string())?;
-    security::set_image_user(context, found.ok_or_else(|| format!("image {} is gone", image.image))?);
+    let found = workers.runtime.image_status(&image.image).await.map_err(config_error)?;
+    let found = found.ok_or_else(|| config_error(format!("image {} is gone", image.image)))?;
+    security::set_image_user(context, found);
     Ok(())
+}
+
+fn config_error(cause: impl ToString) -> StartError {
+    StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, cause.to_string())
 }
 
 /// Starts the container just made and notes what the runtime says of it.
@@ -200,7 +203,6 @@ async fn make_environment(
     container: &Container,
     attempt: u32,
 ) -> Result<Vec<(String, String)>, StartError> {
-    let config_error = |e: String| StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, e);
     let objects = of_environment(container);
     // A first start may share what other pods fetched; later ones see changes since.
     let again = attempt > 0 || state.memory.failures.contains_key(&container.name);
@@ -241,7 +243,7 @@ async fn make_environment(
         sources: &sources,
         services: &visible,
     })
-    .map_err(|e| config_error(e.to_string()))?;
+    .map_err(config_error)?;
     // Also the variables of Services cannot be made again by a node that starts alone.
     if !objects.is_empty() || config.outlives_masters {
         checkpoint::save_environment(config, uid, name, &made);
