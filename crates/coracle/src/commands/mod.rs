@@ -26,6 +26,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
+use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -117,6 +118,11 @@ fn launched<F: Future<Output = Result<()>>>(data_dir: &Path, work: impl FnOnce(L
 
 /// Runs `work` on the control plane's threads; guests have threads of their own.
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
+    block_on_boxed(Box::pin(work))
+}
+
+/// Not generic, or tokio's schedulers would be compiled again for each command.
+fn block_on_boxed(work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
