@@ -77,13 +77,17 @@ fn check_counts_fit(compiler: &Compiler, counts: &Path, library: &Path) -> Resul
     let mut show = Command::new(compiler.profile_merger()?);
     let shown = show.args(["show", "--function", MANGLED_PATH]).arg(counts).output()?.stdout;
     let code = std::fs::read(library).with_context(|| library.display().to_string())?;
-    let (shown, code) = (String::from_utf8_lossy(&shown), String::from_utf8_lossy(&code));
-    let mut symbols = shown.lines().filter(|line| line.contains(MANGLED_PATH));
     ensure!(
-        symbols.any(|symbol| code.contains(symbol.trim().trim_end_matches(':'))),
+        has_counted_symbol(&String::from_utf8_lossy(&shown), &String::from_utf8_lossy(&code)),
         "the counts were not used: the two builds have different symbols; compare their `-C metadata`"
     );
     Ok(())
+}
+
+/// Whether `code` names one of our functions from a listing of `llvm-profdata show`.
+fn has_counted_symbol(listing: &str, code: &str) -> bool {
+    let mut symbols = listing.lines().filter(|line| line.contains(MANGLED_PATH));
+    symbols.any(|symbol| code.contains(symbol.trim().trim_end_matches(':')))
 }
 
 /// Builds the small program for devices, which has no control plane; answers its path.
@@ -181,5 +185,19 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
             Err(error).with_context(|| dir.display().to_string())
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_fit_only_code_with_the_same_symbol_hashes() {
+        let symbol = |hash: &str| format!("{MANGLED_PATH}17h{hash}E");
+        let listing = format!("Counters:\n  {}:\n    Hash: 0x1\nFunctions shown: 1\n", symbol("aa"));
+        assert!(has_counted_symbol(&listing, &format!("\0{}\0", symbol("aa"))));
+        assert!(!has_counted_symbol(&listing, &format!("Counters\0{}\0", symbol("bb"))));
+        assert!(!has_counted_symbol("Functions shown: 0\n", &symbol("aa")));
     }
 }

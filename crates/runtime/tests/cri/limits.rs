@@ -11,7 +11,8 @@ use crate::support::{Node, Pod, container, with_memory_limit};
 const MEBIBYTE: i64 = 1 << 20;
 
 /// The period of the tests' quotas.
-const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_micros(PERIOD_US.unsigned_abs());
+const PERIOD_US: i64 = 100_000;
 /// What a guest may compute beyond its quota until a tick reaches it, on a machine so busy that ticks come late.
 const OVERRUN_MAX: Duration = Duration::from_millis(50);
 /// Seconds that a guest is watched for one in which other processes leave it its part.
@@ -198,7 +199,8 @@ async fn a_cpu_quota_holds_and_can_be_changed() {
     let _alone = PROCESSORS.lock().await;
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let quota = |cpu_quota| LinuxContainerResources { cpu_quota, cpu_period: 100_000, ..Default::default() };
+    let quota =
+        |cpu_quota| LinuxContainerResources { cpu_quota, cpu_period: PERIOD_US, ..Default::default() };
     let id = spin(&pod, 0, quota(10_000)).await;
     assert_quota(&node, slice::from_ref(&id), 0.1).await;
     let request = UpdateContainerResourcesRequest {
