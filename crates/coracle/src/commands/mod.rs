@@ -108,6 +108,20 @@ pub fn run(command: Command) -> Result<()> {
     }
 }
 
+/// A command's error and its causes as one line, without the layers that the API client wraps a failure in.
+#[must_use]
+pub fn error_message(error: &anyhow::Error) -> String {
+    let mut causes = Vec::new();
+    for cause in error.chain() {
+        if let Some(request @ (kube::Error::Api(_) | kube::Error::Service(_))) = cause.downcast_ref() {
+            causes.push(coracle_client::api_message(request));
+            break;
+        }
+        causes.push(cause.to_string());
+    }
+    causes.join(": ")
+}
+
 /// As [`block_on`], for what `coracle upgrade` can replace: another program may run in the place of this one, before
 /// or after `work`.
 fn launched<F: Future<Output = Result<()>>>(data_dir: &Path, work: impl FnOnce(Launch) -> F) -> Result<()> {
@@ -154,4 +168,19 @@ async fn told_to_stop() -> Result<()> {
         _ = interrupt.recv() => {}
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn an_error_names_each_cause_once() {
+        let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
+        let request = anyhow::Error::new(kube::Error::Service(Box::new(timed_out()))).context("hello");
+        assert_eq!(error_message(&request), "hello: no answer from the API server: timed out");
+        assert_eq!(error_message(&anyhow::Error::new(timed_out()).context("a.wasm")), "a.wasm: timed out");
+    }
 }
