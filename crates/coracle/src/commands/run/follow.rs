@@ -163,6 +163,7 @@ fn obstacle(deployment: &Deployment, pods: &[Pod], image: &str) -> Result<String
             bail!("{reason}: {why} (`kubectl logs -n {namespace} {name}` may tell more)")
         }
         Some((reason, why)) => Ok(format!("the pod: {reason} {why}").trim_end().to_owned()),
+        None if status.container_statuses.is_none() => Ok("the pod to start".to_owned()),
         None => Ok("the program to listen at its port (--port)".to_owned()),
     }
 }
@@ -207,4 +208,21 @@ async fn ask(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let is_own = head.lines().any(|line| line.strip_prefix("server: ") == Some(coracle_gateway::SERVER));
     Ok(is_own.then(|| body.trim().to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_port_is_suspected_only_once_the_program_runs() {
+        let waits_for = |status: Value| {
+            let pod = json!({"spec": {"containers": [{"name": "a", "image": "a"}]}, "status": status});
+            obstacle(&Deployment::default(), &[serde_json::from_value(pod).unwrap()], "a").unwrap()
+        };
+        assert_eq!(waits_for(json!({"phase": "Pending"})), "the pod to start");
+        assert!(waits_for(json!({"containerStatuses": [{"state": {"running": {}}}]})).contains("--port"));
+    }
 }
