@@ -56,6 +56,10 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
         report.contains("nodes that are Ready: 1") && report.contains("as at the API server"),
         "{report}"
     );
+    let mut by_kubeconfig = coracle(&data, &["doctor"]);
+    by_kubeconfig.env_remove("CORACLE_DATA_DIR").env("KUBECONFIG", data.join("kubeconfig"));
+    let report = String::from_utf8(by_kubeconfig.output().unwrap().stdout).unwrap();
+    assert!(report.contains("nodes that are Ready: 1") && !report.contains(" ports "), "{report}");
 
     let dump = dir.path().join("dump");
     let arguments = ["debug", "dump", "--output", dump.to_str().unwrap()];

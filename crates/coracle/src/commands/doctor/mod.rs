@@ -19,14 +19,15 @@ use serde_json::Value;
 
 use self::findings::{Disk, Finding, Level, Limits, PortUse};
 use super::certs::certificates;
-use crate::cli::DoctorArgs;
+use crate::cli::{DoctorArgs, default_data_dir};
 use crate::kubeconfig::CurrentContext;
 
 /// For the cluster's answers together.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
-    let (dir, now) = (&arguments.cluster.dir.data_dir, Timestamp::now());
+    let kubeconfig = arguments.cluster.kubeconfig_path();
+    let (dir, now) = (data_dir(&arguments.cluster.dir.data_dir, &kubeconfig), Timestamp::now());
     let is_running = is_locked(dir);
     let mut all = Vec::new();
     if !is_running {
@@ -43,7 +44,6 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     }
     all.push(findings::disk(dir, disk(dir)));
     all.extend(findings::limits(&limits()));
-    let kubeconfig = arguments.cluster.kubeconfig_path();
     let own = || format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port));
     let server = CurrentContext::read(&kubeconfig).map_or_else(|_| own(), |context| context.server);
     all.push(findings::proxy(&server, &Matcher::from_env()));
@@ -71,6 +71,11 @@ fn report(all: &[Finding]) -> Result<()> {
     let problems = all.iter().filter(|finding| finding.level == Level::Problem).count();
     ensure!(problems == 0, "problems found: {problems}");
     Ok(())
+}
+
+/// Unless one was chosen, that of the running cluster which wrote the kubeconfig: an ephemeral one is known by nothing else.
+fn data_dir<'a>(configured: &'a Path, kubeconfig: &'a Path) -> &'a Path {
+    kubeconfig.parent().filter(|dir| configured == default_data_dir() && is_locked(dir)).unwrap_or(configured)
 }
 
 /// Whether a process runs on a data directory.
