@@ -19,7 +19,7 @@ pub struct RunArgs {
     #[arg(long, short)]
     pub namespace: Option<String>,
     /// Host name at which it answers; may be given several times. Default: NAME.localhost.
-    #[arg(long = "host", value_name = "HOST", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long = "host", value_name = "HOST", value_parser = host)]
     pub hosts: Vec<String>,
     /// The port at which the program listens.
     #[arg(long, default_value_t = 8080, value_parser = clap::value_parser!(u16).range(1..))]
@@ -81,6 +81,14 @@ pub enum Output {
     Yaml,
     /// A List.
     Json,
+}
+
+/// Catches a URL; the API server validates the rest.
+fn host(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.contains([':', '/']) {
+        return Err("expected a name such as app.localhost, without scheme, port or path");
+    }
+    Ok(text.to_owned())
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {

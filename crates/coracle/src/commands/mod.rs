@@ -111,13 +111,17 @@ pub fn run(command: Command) -> Result<()> {
 /// A command's error and its causes as one line, without the layers that the API client wraps a failure in.
 #[must_use]
 pub fn error_message(error: &anyhow::Error) -> String {
-    let mut causes = Vec::new();
+    let mut causes: Vec<String> = Vec::new();
     for cause in error.chain() {
         if let Some(request @ (kube::Error::Api(_) | kube::Error::Service(_))) = cause.downcast_ref() {
             causes.push(coracle_client::api_message(request));
             break;
         }
-        causes.push(cause.to_string());
+        // Some libraries' errors print their source themselves.
+        let message = cause.to_string();
+        if !causes.last().is_some_and(|outer| outer.ends_with(&message)) {
+            causes.push(message);
+        }
     }
     causes.join(": ")
 }
@@ -182,5 +186,6 @@ mod tests {
         let request = anyhow::Error::new(kube::Error::Service(Box::new(timed_out()))).context("hello");
         assert_eq!(error_message(&request), "hello: no answer from the API server: timed out");
         assert_eq!(error_message(&anyhow::Error::new(timed_out()).context("a.wasm")), "a.wasm: timed out");
+        assert_eq!(error_message(&anyhow::Error::new(timed_out()).context("a: timed out")), "a: timed out");
     }
 }
