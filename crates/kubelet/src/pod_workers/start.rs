@@ -183,7 +183,7 @@ pub(super) fn specification<'a>(
     let found = state.pod.spec.as_ref().zip(state.container(name));
     found.ok_or_else(|| {
         let message = format!("container {name} not found in pod");
-        StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, message)
+        config_error(message)
     })
 }
 

@@ -161,13 +161,7 @@ impl Kind for CsiNode {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        &[
-            ValidationStep::Metadata,
-            ValidationStep::Fields,
-            ValidationStep::Metadata,
-            ValidationStep::Fields,
-            ValidationStep::Changes,
-        ]
+        ValidationStep::ANEW_TWICE
     }
 }
 

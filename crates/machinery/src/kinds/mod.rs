@@ -210,6 +210,9 @@ impl ValidationStep {
     /// The same; what changed is looked for together with the rules of the fields.
     const FIELDS_TWICE: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::MetadataChanges, Self::Fields, Self::Changes];
+    /// Twice as if the object were new, and then what may not change.
+    const ANEW_TWICE: &'static [Self] =
+        &[Self::Metadata, Self::Fields, Self::Metadata, Self::Fields, Self::Changes];
 }
 
 /// The rules of a kind.

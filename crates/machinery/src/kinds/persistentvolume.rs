@@ -83,13 +83,7 @@ impl Kind for PersistentVolume {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        &[
-            ValidationStep::Metadata,
-            ValidationStep::Fields,
-            ValidationStep::Metadata,
-            ValidationStep::Fields,
-            ValidationStep::Changes,
-        ]
+        ValidationStep::ANEW_TWICE
     }
 
     fn has_status(&self) -> bool {
