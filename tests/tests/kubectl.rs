@@ -70,11 +70,10 @@ async fn a_users_first_session() -> Result<()> {
     })
     .await?;
     // Nothing orders the proxy's next sync before the end of the other pods.
-    eventually("the node port to lead to it", || async {
-        ensure!(cluster.http_get(cluster.node_ip(0), 30080, "/").await?.0 == 200);
-        Ok(())
-    })
-    .await?;
+    let (code, _) =
+        eventually("the node port to lead to it", || cluster.http_get(cluster.node_ip(0), 30080, "/"))
+            .await?;
+    ensure!(code == 200);
     run("logs deployment/hello".into()).await?;
     let described = run("describe pods -l app=hello".into()).await?;
     ensure!(described.contains("Started"), "{described}");
